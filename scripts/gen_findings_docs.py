@@ -19,9 +19,11 @@ change.
   `flotta_coordinator_problems` and `flotta_coordinator_notes` count those that the coordinators know, by kind.
 - **Subject.** A *process* is a node id, or the address of another service. A *place* is the directory or URL of a
   backup or an archive.
-- **Explains.** The kinds of which this one is the cause, if they are about the same process or its machine. Lost
-  packets, a slow network and a taken address apply to all processes. An explained note is left out, and an explained
-  problem loses its general advice.
+- **Explains.** The kinds of which this one is the cause, if they are about the same process or its machine. An
+  explained note is left out, and an explained problem loses its general advice.
+
+Findings are about what Flotta's own processes measure. For the CPU, kernel tables and network interfaces of a host,
+[use node_exporter](../how-to/operate/monitoring.md#monitor-the-hosts).
 """
 
 

@@ -107,12 +107,12 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
     )
     keyring_version: OptionalName = Field(
         default=None,
-        description="Set by `flotta server` (preview): the ids of this machine's secrets, from which the other "
+        description="Set by `flotta server`: the ids of this machine's secrets, from which the other "
         "machines learn its step of a rotation.",
     )
     allowed_ips: NetworkList = Field(
         default=("127.0.0.1/32", "::1/128", "172.16.0.0/12", "10.0.0.0/8", "192.168.0.0/16"),
-        description="Networks (CIDR) allowed to send requests, and `self` (preview) for this machine at any of its "
+        description="Networks (CIDR) allowed to send requests, and `self` for this machine at any of its "
         "addresses. Only the socket's address is checked; headers such as X-Forwarded-For are ignored.",
         json_schema_extra=env("KVDB_ADMIN_SECURITY_ALLOWED_IPS"),
     )

@@ -81,7 +81,7 @@ class CoordinatorSettings(GrpcSettings):
     )
     hold_upgrade: bool = Field(
         default=False,
-        description="Preview. At the first start of a new release, keep the cluster able to return to the previous "
+        description="At the first start of a new release, keep the cluster able to return to the previous "
         "one until `flotta upgrade finish`. The hold is stored. Use the variable, because 0.9.0 rejects the key.",
         json_schema_extra=env("FLOTTA_HOLD_UPGRADE"),
     )

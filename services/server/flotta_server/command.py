@@ -94,7 +94,7 @@ Host = Annotated[
 ]
 ExtraNames = Annotated[
     list[str] | None,
-    Option(metavar="NAME", help="Preview. A further name for the certificate, or `off`. Can be repeated."),
+    Option(metavar="NAME", help="A further name for the certificate, or `off`. Can be repeated."),
 ]
 Port = Annotated[
     int | None,
@@ -109,19 +109,19 @@ TlsKey = Annotated[str | None, Option(metavar="FILE", help="Private key for --tl
 TlsCa = Annotated[str | None, Option(metavar="FILE", help="CA of all machines' own certificates.")]
 SetupOnly = Annotated[bool, Option("--setup-only", help="Set the machine up and exit, as for systemd.")]
 HoldUpgrade = Annotated[
-    bool, Option("--hold-upgrade", help="Preview: let the previous release run again, until `flotta upgrade finish`.")
+    bool, Option("--hold-upgrade", help="Let the previous release run again, until `flotta upgrade finish`.")
 ]
-Moved = Annotated[bool, Option("--moved", help="Preview: this is a copy of the cluster's only machine, now at --host.")]
-Unsafe = Annotated[bool, Option("--unsafe", help="Preview: with --moved, accept a copy that may lack writes.")]
-Zone = Annotated[str | None, Option(metavar="NAME", help="Preview: this machine's rack or availability zone.")]
-NoZone = Annotated[bool, Option("--no-zone", help="Preview: forget --zone, and leave it to settings.toml.")]
+Moved = Annotated[bool, Option("--moved", help="This is a copy of the cluster's only machine, now at --host.")]
+Unsafe = Annotated[bool, Option("--unsafe", help="With --moved, accept a copy that may lack writes.")]
+Zone = Annotated[str | None, Option(metavar="NAME", help="This machine's rack or availability zone.")]
+NoZone = Annotated[bool, Option("--no-zone", help="Forget --zone, and leave it to settings.toml.")]
 LogLevel = Annotated[
     Literal["debug", "info", "warning", "error"] | None,
-    Option(metavar="LEVEL", help="Preview: debug, info, warning or error, for all services of this run."),
+    Option(metavar="LEVEL", help="Debug, info, warning or error, for all services of this run."),
 ]
 LogFormat = Annotated[
     Literal["auto", "json", "console"] | None,
-    Option(metavar="FORMAT", help="Preview: auto, json or console, for all services of this run."),
+    Option(metavar="FORMAT", help="Auto, json or console, for all services of this run."),
 ]
 
 
@@ -219,7 +219,7 @@ def _run_server(options: Options) -> None:
 def check(
     data: Data = DATA_DEFAULT, host: Host = None, port: Port = None, timeout: Timeout = "1m", json_: Json = False
 ) -> None:
-    """Preview: check whether this machine can start.
+    """Check whether this machine can start.
 
     Checks its settings, host name, ports, certificate and files, whether or not the server is running, and changes
     nothing. Run it as the server's user. Before the first start, give its --host and --port. Exits with code 1 if it
@@ -239,7 +239,7 @@ def check(
 
 @group.command()
 def settings(data: Data = DATA_DEFAULT, timeout: Timeout = "1m", json_: Json = False) -> None:
-    """Preview: print this machine's effective settings.
+    """Print this machine's effective settings.
 
     Prints what each service would use at the next start, as TOML, with the source of each value. Secrets are masked.
 

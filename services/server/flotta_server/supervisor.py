@@ -40,7 +40,6 @@ from flotta_server import held_upgrade, messages
 from flotta_server.cluster_client import ClusterClient
 from flotta_server.data_directory import DataDirectory, write, write_secret
 from flotta_server.first_start import found_cluster
-from flotta_server.health.link_checks import LinkChecks
 from flotta_server.health.machine_reports import MachineReports, discard
 from flotta_server.health.name_checks import NameChecks
 from flotta_server.health.rotation_state import rotation_notices
@@ -170,7 +169,6 @@ class Supervisor:
         def notices() -> Iterator[NodeNotice]:
             yield from next_start.notices
             yield from names.notices()
-            yield from links.notices()
             yield from rotation_notices(self._keyring)
             if reason := self._update_error:
                 yield NodeNotice(kind=FILES_NOT_UPDATED, text=f"cannot update its data directory: {reason}")
@@ -181,9 +179,8 @@ class Supervisor:
         reports = MachineReports(machine.host, self._directory.state, notices, self._report)
         next_start = NextStart(self._directory, self._environ)
         names = NameChecks(machine.address(machine.ports.gateway), self._coordinators, reports.send_soon)
-        links = LinkChecks(machine.host, self._coordinators, names.ips_of)
         async with asyncio.TaskGroup() as tasks:
-            for watch in (next_start.run, names.run, links.run, reports.run):
+            for watch in (next_start.run, names.run, reports.run):
                 tasks.create_task(self._keep_running(watch))
 
     async def _keep_running(self, watch: Callable[[], Awaitable[None]]) -> None:

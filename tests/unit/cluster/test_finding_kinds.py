@@ -67,7 +67,6 @@ def test_process_explains_nothing_about_its_neighbour() -> None:
 @pytest.mark.parametrize(
     ("cause", "texts"),
     [
-        (finding_of(kinds.NETWORK_SLOW, "c.example:9001", "slow"), ["DEAD", "DEAD"]),
         (finding_of(kinds.LINK_BROKEN, "", "broken", related=["node-a"]), ["DEAD", "DEAD: restart it"]),
         (finding_of(kinds.ADDRESS_LOST, "b.example", "stale"), ["DEAD: restart it", "DEAD"]),
     ],

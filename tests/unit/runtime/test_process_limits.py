@@ -9,8 +9,15 @@ from flotta_native import HostFailed
 from flotta_runtime.config.settings_load import parse_args
 from flotta_runtime.errors import DataLost, InvariantError, StartupError
 from flotta_runtime.process.exit_reasons import DATA_LOST_REMEDY, REASON_CHARS_MAX, exit_reason
-from flotta_runtime.process.limit_findings import CpuQuota, PortUsage, ResourceSample, Usage, limit_findings
-from flotta_runtime.process.resources import cpu_quotas, memory_stalled_s, thread_limits
+from flotta_runtime.process.limit_findings import (
+    CpuQuota,
+    PortUsage,
+    ResourceSample,
+    Usage,
+    limit_findings,
+    machine_memory_findings,
+)
+from flotta_runtime.process.resources import cpu_quotas, machine_memory, memory_stalled_s, thread_limits
 from flotta_runtime.process.tasks import TaskFailed
 from flotta_storage.calls import functions
 from flotta_storage.settings import StorageSettings
@@ -41,6 +48,20 @@ def test_limits(usage, expected):
     first = ResourceSample(0, ports={1: PortUsage(Usage(0, 512), 0)})
     findings = limit_findings([first, ResourceSample(5), ResourceSample(10, **usage)])
     assert [(finding.kind, finding.is_problem) for finding in findings] == expected
+
+
+@pytest.mark.parametrize(
+    ("available", "texts"),
+    [
+        ("MemAvailable: 102400 kB", ["is on a machine that has 100 MiB of 8.0 GiB of memory available"]),
+        ("MemAvailable: 524288 kB", []),
+        ("", []),
+    ],
+)
+def test_low_memory_of_the_machine_blames_no_program(tmp_path, available, texts):
+    meminfo = tmp_path / "meminfo"
+    meminfo.write_text(f"MemTotal: 8388608 kB\nMemFree: 1024 kB\n{available}\n")
+    assert [finding.text for finding in machine_memory_findings(machine_memory(meminfo))] == texts
 
 
 def test_cpu_quotas_of_both_versions(tmp_path):

@@ -65,7 +65,7 @@ def test_other_modules_make_no_linux_only_calls():
     pattern = re.compile(r'os\.(fsync|fdatasync|posix_fa\w+|eventfd|sched_\w+)\b|\.madvise\(|"/proc/')
     sources = [*(ROOT / "libs").rglob("*.py"), *(ROOT / "services").rglob("*.py")]
     # For these, a missing file reports nothing.
-    readers = {"control_groups.py", "network_tables.py", "resources.py", "suspended_server.py", "tcp_statistics.py"}
+    readers = {"control_groups.py", "resources.py", "suspended_server.py"}
     assert {path.name for path in sources if pattern.search(path.read_text())} == {"system.py", *readers}
 
 

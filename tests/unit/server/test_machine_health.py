@@ -172,6 +172,13 @@ async def test_notices_reach_the_command_line_although_sending_hangs(directory, 
     assert [(len(report.notices), len(report.advice)) for report in sent] == [(0, 1)]
 
 
+def test_note_of_another_release_does_not_become_a_problem(directory):
+    notices = [{"kind": "interface-flapped", "text": "flapped"}, {"kind": "name-unresolved", "text": "has no DNS"}]
+    directory.state.write_text(json.dumps({"notices": notices}))
+    with publish(directory.root, {"gateway": "db1:7000"}):
+        assert [finding.kind for finding in local_server.local_findings(directory.root)] == ["name-unresolved"]
+
+
 def test_stopped_server_is_explained(directory, monkeypatch):
     def reason():
         (finding,) = local_server.local_findings(directory.root, check_s=120)

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
-from flotta_cluster.health.kinds import RESTART_BLOCKED, SERVER_DOWN
+from flotta_cluster.health.kinds import KINDS, RESTART_BLOCKED, SERVER_DOWN
 from flotta_runtime import path_checks
 from flotta_runtime.config.texts import read_limited
 
@@ -64,10 +64,13 @@ def _lacks_keyring(directory: Path) -> bool:
 
 
 def _read_notices(directory: Path) -> list[tuple[str, str]] | None:
-    """Kinds and texts. None: there is no such file, as after a clean stop."""
+    """Kinds and texts. None: there is no such file, as after a clean stop.
+
+    The file has no severities, so kinds that only a server of another release knows are left to the coordinators.
+    """
     try:
         notices = json.loads(read_limited(directory / SERVER_STATE_FILE))["notices"]
-        return [(str(notice["kind"]), str(notice["text"])) for notice in notices]
+        return [(str(notice["kind"]), str(notice["text"])) for notice in notices if notice["kind"] in KINDS]
     except (OSError, ValueError, LookupError, TypeError, RecursionError):
         return None
 

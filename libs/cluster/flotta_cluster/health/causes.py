@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.health.cluster_finding import ClusterFinding
-from flotta_cluster.health.kinds import KINDS, PATH_KINDS, Subject, subject_of
+from flotta_cluster.health.kinds import KINDS, Subject, subject_of
 from flotta_cluster.server_names import machine_name_of
 
 
@@ -31,7 +31,7 @@ def apply_causes(findings: Sequence[ClusterFinding], nodes: Iterable[pb.NodeReco
         return name == machine or hosts.get(name, _host_of(process)) == hosts.get(machine, machine)
 
     def applies(cause: ClusterFinding, subject: str, is_machine: bool) -> bool:
-        if cause.kind in PATH_KINDS or subject in cause.subjects:
+        if subject in cause.subjects:
             return True
         if subject_of(cause.kind) is Subject.MACHINE:
             return is_on(subject, cause.subject)

@@ -306,24 +306,8 @@ CPU_STARVED: Final = _limits.note(
 LOOP_SATURATED: Final = _limits.note(
     "loop-saturated", Subject.PROCESS, "The event loop of a process ran for 80% of the last 10 s."
 )
-MACHINE_CPU_BUSY: Final = _limits.note(
-    "machine-cpu-busy",
-    Subject.NODE,
-    "A node waited for a core for 20% of the last 10 s, and other programs used 60% of its machine's CPU.",
-)
-CPU_STOLEN: Final = _limits.note(
-    "cpu-stolen", Subject.NODE, "The host of a node's virtual machine withheld 30% of its CPU time in the last 10 s."
-)
 MACHINE_MEMORY_LOW: Final = _limits.note(
-    "machine-memory-low", Subject.NODE, "A node's machine is swapping, or less than 5% of its memory is available."
-)
-MACHINE_DISKS_BUSY: Final = _limits.note(
-    "machine-disks-busy", Subject.NODE, "All tasks of a node's machine waited for disks for half of the last 10 s."
-)
-KERNEL_TABLE_FULL: Final = _limits.note(
-    "kernel-table-full",
-    Subject.NODE,
-    "A node's machine uses 90% of its limit on tracked connections (conntrack), local ports or open files.",
+    "machine-memory-low", Subject.NODE, "Less than 5% of the memory of a node's machine is available."
 )
 LIMIT_NEAR: Final = _limits.note(
     "limit-near", Subject.CLUSTER, "The cluster is near its limit on tables, shards, nodes or credentials."
@@ -374,18 +358,6 @@ LISTEN_MISMATCH: Final = _network.problem(
     "`listen` of a machine's service is an address to which its host does not resolve, now or after the next start.",
     explains=("process-silent", *_OUTAGE),
 )
-ADDRESS_TAKEN: Final = _network.problem(
-    "address-taken",
-    Subject.MACHINE,
-    "A machine sees a new MAC address behind a coordinator's IP address, and cannot connect to it.",
-    explains=_DOWN,
-)
-ROUTE_CONFLICT: Final = _network.problem(
-    "route-conflict",
-    Subject.MACHINE,
-    "A machine's route to a coordinator has changed or overlaps another one, and connections through it fail.",
-    explains=(*_ABSENCE, *_OUTAGE, "no-coordinator-leads"),
-)
 CONNECTIONS_BLOCKED: Final = _network.note(
     "connections-blocked",
     Subject.PROCESS,
@@ -397,26 +369,11 @@ OTHER_CLUSTER: Final = _network.problem(
     "The address of a DEAD node presents a certificate from the CA of another Flotta cluster.",
     explains=(*_ABSENCE, NODE_AWAY),
 )
-INTERFACE_FAILING: Final = _network.problem(
-    "interface-failing",
-    Subject.MACHINE,
-    "The network interface that a machine uses for its cluster is down, or keeps losing its link.",
-    explains=(*_ABSENCE, *_OUTAGE),
-)
-INTERFACE_FLAPPED: Final = _network.note(
-    "interface-flapped", Subject.MACHINE, "That interface lost its link several times in the last 10 minutes."
-)
 NAME_UNRESOLVED: Final = _network.problem(
     "name-unresolved", Subject.MACHINE, "A machine cannot resolve its own name, or that of a coordinator."
 )
 NAME_LOOKUPS_SLOW: Final = _network.note(
     "name-lookups-slow", Subject.MACHINE, "A machine needs more than a second to resolve such a name."
-)
-PACKETS_LOST: Final = _network.problem(
-    "packets-lost", Subject.PROCESS, "Many packets between a coordinator and other hosts are lost.", explains=_DOWN
-)
-NETWORK_SLOW: Final = _network.note(
-    "network-slow", Subject.PROCESS, "Round trips between a coordinator and other hosts take long.", explains=_DOWN
 )
 NODE_CUT_OFF: Final = _network.problem(
     "node-cut-off",
@@ -660,8 +617,6 @@ PLAINTEXT_ACCEPTED: Final = _security.note(
 )
 
 DOWN_KINDS: Final = frozenset({NODE_AWAY, COORDINATOR_DOWN, GATEWAY_DOWN})
-PATH_KINDS: Final = frozenset({PACKETS_LOST, NETWORK_SLOW, ADDRESS_TAKEN})
-"""Kinds whose subject only observes the fault. It can make any other process look down."""
 STALLED_KINDS: Final = frozenset({DISK_HANGS, LOOP_BLOCKED, LOG_SYNC_HANGS})
 """The subject of these kinds runs, but its replicas do not work."""
 RESTORE_KINDS: Final = frozenset({RESTORE_RUNNING, RESTORE_INTERRUPTED})

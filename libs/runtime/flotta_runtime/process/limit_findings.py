@@ -20,6 +20,7 @@ from flotta_cluster.health.kinds import (
     CPU_THROTTLED,
     FILES_NEAR_LIMIT,
     LOOP_SATURATED,
+    MACHINE_MEMORY_LOW,
     MEMORY_NEAR_LIMIT,
     MEMORY_STARVED,
     THREADS_NEAR_LIMIT,
@@ -28,6 +29,7 @@ from flotta_cluster.health.kinds import (
 from flotta_cluster.text_format import byte_size
 
 NEAR: Final = 0.9  # of a limit
+AVAILABLE_SHARE: Final = 0.05  # of the machine's memory
 THROTTLED_SHARE: Final = 0.5  # of the periods of a CPU quota
 SMALL_QUOTA_CORES: Final = 0.5  # with less, a throttled process waits for longer than it runs
 STARVED_SHARE: Final = 0.6  # of the time, in which the event loop waits for a core
@@ -97,6 +99,16 @@ def limit_findings(samples: Sequence[ResourceSample]) -> list[LimitFinding]:
         findings += list(_of_cpu(samples[0], samples[-1]))[:1]
         findings += _of_memory_stalls(samples[0], samples[-1])
     return list({finding.kind: finding for finding in findings}.values())
+
+
+def machine_memory_findings(memory: Usage | None) -> Iterator[LimitFinding]:
+    """Names no program, because containers and systemd units hide the other ones."""
+    if memory is None:
+        return
+    available_bytes = memory.limit - memory.used
+    if available_bytes < AVAILABLE_SHARE * memory.limit:
+        text = f"is on a machine that has {byte_size(available_bytes)} of {byte_size(memory.limit)} of memory available"
+        yield LimitFinding(MACHINE_MEMORY_LOW, text)
 
 
 def describe_memory_limits(sample: ResourceSample) -> str:

@@ -26,19 +26,22 @@ from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from pydantic import SecretStr
 
 from flotta_runtime.config.settings import ProcessIdentity, TokenSettings
-from flotta_runtime.diagnosis.machine_watch import MachineWatch
 from flotta_runtime.diagnosis.repeated_events import RepeatedEvents
 from flotta_runtime.errors import DirectoryGivenUp, StartupError
 from flotta_runtime.logging import event_observers, get_logger
 from flotta_runtime.notice_limits import fit_notices
 from flotta_runtime.process.exit_channel import CHANNEL_VARIABLE, supervisor_failure, tell_supervisor
 from flotta_runtime.process.exit_reasons import exit_reason
-from flotta_runtime.process.limit_findings import LimitFinding, ResourceSample, describe_memory_limits, limit_findings
-from flotta_runtime.process.path_findings import PathSample, path_findings
-from flotta_runtime.process.resources import oom_kills, sample_resources
+from flotta_runtime.process.limit_findings import (
+    LimitFinding,
+    ResourceSample,
+    describe_memory_limits,
+    limit_findings,
+    machine_memory_findings,
+)
+from flotta_runtime.process.resources import machine_memory, oom_kills, sample_resources
 from flotta_runtime.process.spare_descriptors import SpareDescriptors
 from flotta_runtime.process.suspended_server import suspended_server_findings
-from flotta_runtime.process.tcp_statistics import sample_connections
 from flotta_runtime.rpc.grpcio_tls import open_blocking_channel
 from flotta_runtime.rpc.server import client_options
 from flotta_runtime.security.method_access import token_metadata
@@ -48,7 +51,6 @@ DELAY_S_MAX: Final = 0.5  # of a start or an exit
 TIMEOUT_S: Final = 5.0  # of the other reports
 SAMPLE_EVERY_S: Final = 5.0
 SAMPLES: Final = 3
-PATH_SAMPLES: Final = 7
 REFRESH_S: Final = 300.0  # a coordinator that restarts forgets all reports
 
 finding_sources: list[Callable[[], Sequence[LimitFinding]]] = []
@@ -85,7 +87,6 @@ class ProcessReporter:
         self._calls: list[Any] = []  # of the newest report
         self._spares = SpareDescriptors()
         self._events = RepeatedEvents()
-        self._machine = MachineWatch()
         self._log = get_logger("reporter")
 
     def starting(self) -> None:
@@ -134,7 +135,6 @@ class ProcessReporter:
         self._announced.set()
         self._is_running.wait()
         samples = deque([sample_resources()], maxlen=SAMPLES)
-        paths = deque([self._sample_paths()], maxlen=PATH_SAMPLES)
         reported: list[LimitFinding] = []
         refresh_s = 0.0
         stubs: list[Any] = []
@@ -142,7 +142,7 @@ class ProcessReporter:
             cleanup.callback(self._spares.release)
             channels = cleanup.enter_context(ExitStack())
             while not self._has_ended.is_set():
-                findings = self._findings(samples, list(paths))
+                findings = self._findings(samples)
                 if findings or reported or time.monotonic() >= refresh_s:
                     if not stubs:
                         self._spares.release()
@@ -161,13 +161,11 @@ class ProcessReporter:
                 reported = findings
                 self._has_ended.wait(SAMPLE_EVERY_S)
                 samples.append(sample_resources())
-                paths.append(self._sample_paths())
 
-    def _findings(self, samples: Sequence[ResourceSample], paths: list[PathSample]) -> list[LimitFinding]:
+    def _findings(self, samples: Sequence[ResourceSample]) -> list[LimitFinding]:
         """A check that fails must not end the reports: the process would seem never to have finished its start."""
         checks: tuple[Callable[[], Iterable[LimitFinding]], ...] = (
             partial(limit_findings, samples),
-            partial(path_findings, paths),
             self._server_findings,
             *finding_sources,
             self._events.findings,
@@ -183,16 +181,12 @@ class ProcessReporter:
 
     def _machine_findings(self) -> list[LimitFinding]:
         """One service of a machine is enough to watch it."""
-        return self._machine.findings() if self._run.role == "node" else []
+        return list(machine_memory_findings(machine_memory())) if self._run.role == "node" else []
 
     def _server_findings(self) -> list[LimitFinding]:
         """Only `flotta server` sets the variable, and one service of a machine is enough to watch it."""
         is_watcher = self._run.role == "gateway" and CHANNEL_VARIABLE in os.environ
         return list(suspended_server_findings(os.getppid())) if is_watcher else []
-
-    def _sample_paths(self) -> PathSample:
-        """Coordinators exchange heartbeats with all machines, and have few other connections or files."""
-        return sample_connections() if self._run.role == "coordinator" else {}
 
     def _send_once(self, report: ProcessReport, timeout_s: float) -> None:
         with ExitStack() as channels:

@@ -46,6 +46,15 @@ def oom_kills() -> int:
     return _counters(Path("/proc/vmstat")).get("oom_kill", 0)
 
 
+def machine_memory(meminfo: Path = Path("/proc/meminfo")) -> Usage | None:
+    """Memory that the kernel can reclaim does not count as used."""
+    sizes_kib = _counters(meminfo)
+    if "MemAvailable" not in sizes_kib:
+        return None
+    total_bytes = sizes_kib["MemTotal"] * _KIB
+    return Usage(total_bytes - sizes_kib["MemAvailable"] * _KIB, total_bytes)
+
+
 def cpu_quotas(folders: Iterable[Path]) -> dict[str, CpuQuota]:
     quotas = {}
     for folder in folders:

@@ -52,10 +52,6 @@ class NameChecks:
             yield NodeNotice(kind=ADDRESS_LOST, text=self._lost_address)
         yield from lookup_notices(self._lookups)
 
-    def ips_of(self, host: str) -> Sequence[str]:
-        """The result of the last lookup."""
-        return self._lookups.get(host, Lookup()).ips
-
     async def run(self) -> None:
         while True:
             await self.check()

@@ -38,6 +38,14 @@ def test_clean_restarts_and_scaling_down_leave_no_finding():
     assert reports.send("STARTING", "RUNNING").kinds() == []
 
 
+def test_kinds_that_only_another_release_has_keep_their_severity():
+    problem = {"kind": "packets-lost", "text": "retransmits"}
+    note = {"kind": "cpu-stolen", "text": "is slowed down"}
+    reports = Reports().send("STARTING").send("RUNNING", notices=[problem], advice=[note])
+    assert reports.kinds(running=["n"]) == [("packets-lost", True), ("cpu-stolen", False)]
+    assert reports.send("STOPPED", "STARTING", "RUNNING").kinds(running=["n"]) == []
+
+
 def test_clean_restarts_in_a_loop_are_a_note_while_they_are_recent():
     reports = Reports().send(*["STARTING", "RUNNING", "STOPPED"] * 6, "STARTING", "RUNNING")
     (finding,) = reports.findings(running=["n"])

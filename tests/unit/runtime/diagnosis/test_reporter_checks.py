@@ -12,4 +12,4 @@ def test_findings_of_the_other_checks_are_still_reported(monkeypatch):
     identity = Mock(role="coordinator", listen=":9001", coordinators=())
     identity.name = "db1:9001"
     settings = Mock(uniform_values=dict, risks=list)
-    assert reporter.ProcessReporter(settings, identity)._findings([ResourceSample(0)], [{}]) == [finding]
+    assert reporter.ProcessReporter(settings, identity)._findings([ResourceSample(0)]) == [finding]

@@ -8,7 +8,7 @@ import pytest
 from flotta_cluster.health.connection_failures import ConnectionFailure, Stage
 from flotta_runtime.network import connect_failures
 from flotta_runtime.rpc.server import build_server
-from flotta_runtime.security.connection_probe import PREFACE, probe_connection
+from flotta_runtime.security.connection_probe import PREFACE, blame_slow_network, probe_connection
 
 from tests.harness.waiting import until
 
@@ -94,3 +94,16 @@ def test_local_error_is_not_blamed_on_the_other_machine(monkeypatch, code, stage
     failure = probe_connection(None, "127.0.0.1:7000", 30)
     assert (failure.stage, failure.has_connected) == (stage, False)
     assert words in failure.text
+
+
+@pytest.mark.parametrize(
+    ("stage", "connect_s", "expected"),
+    [
+        (Stage.STALLED, 0.001, Stage.STALLED),
+        (Stage.STALLED, 0.3, Stage.SLOW),
+        (Stage.LARGE_PACKETS_LOST, 0.3, Stage.SLOW),
+        (Stage.TLS_FAILED, 0.3, Stage.TLS_FAILED),
+    ],
+)
+def test_timeout_on_a_slow_path_is_not_blamed_on_the_process(stage, connect_s, expected):
+    assert blame_slow_network(ConnectionFailure(stage, "10.0.0.1"), connect_s).stage is expected

@@ -48,7 +48,7 @@ def retire(
     name: Annotated[str, Argument(metavar="MACHINE", help="The machine's name, host or node ID.")],
     wait: Wait = False,
     shrink: Annotated[
-        bool, Option("--shrink", help="Preview: it gets no replacement. Reduces five coordinators to three if needed.")
+        bool, Option("--shrink", help="It gets no replacement. Reduces five coordinators to three if needed.")
     ] = False,
 ) -> None:
     """Permanently remove a machine, running or lost.

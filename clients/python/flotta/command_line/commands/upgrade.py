@@ -11,7 +11,7 @@ from flotta.command_line.help_pages import GroupWithHelp
 group = typer.Typer(
     cls=GroupWithHelp,
     no_args_is_help=True,
-    help="""Finish a held upgrade (preview).
+    help="""Finish a held upgrade.
 
     After a start with --hold-upgrade, a new release stores only what the previous one can read, so you can go back.
 

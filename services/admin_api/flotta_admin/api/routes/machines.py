@@ -31,7 +31,7 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/machines/{machine}/shrink", responses={**BAD_REQUEST, 404: error_response("Machine not found.")})
     async def shrink_by_machine(machine: MachinePath) -> Machine:
-        """Preview. Start retiring a machine that gets no replacement, and reduce five coordinators to three if too few
+        """Start retiring a machine that gets no replacement, and reduce five coordinators to three if too few
         machines remain. Rejected if a disk would overfill, or a quorum be at risk. The request can be retried."""
         return _machine(await context.coordinators.shrink_by_machine(machine))
 

@@ -14,7 +14,7 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/upgrade/finish")
     async def finish_upgrade() -> FinishedUpgrade:
-        """Finish a held upgrade (preview). The cluster then cannot return to its previous release. Rejected while a
+        """Finish a held upgrade. The cluster then cannot return to its previous release. Rejected while a
         coordinator or a running storage node has an older release. The request can be retried."""
         finished = await context.coordinators.finish_upgrade()
         return FinishedUpgrade(
