@@ -16,27 +16,16 @@ class Command(NamedTuple):
 
 
 COMMANDS = {
-    "run": Command("bench.suite", "the suite, compared with etcd and Redis (make bench, make bench-full)"),
+    "run": Command("bench.suite", "the suite, compared with etcd and Redis (make bench)"),
     "counts": Command("bench.counts.run", "instructions, system calls and wake-ups per operation (make counts)"),
     "soak": Command("bench.soak.run", "speed and memory of a loaded cluster, minute by minute (make soak)"),
     "load-tools": Command(
         "bench.load_tools.run", "KvDB's load tests with k6, ghz and vegeta (make k6-gateway-bench, …)"
     ),
     "publish": Command("bench.reporting.publish", "write the newest results to the manual and the README"),
-    "profile": Command("bench.request_path.profiles", "where a loaded cluster spends its CPU time (make profile)"),
-    "links": Command("bench.request_path.links", "round trips over a native link and over a gRPC stream"),
     "typed-values": Command("bench.clients.typed_values", "CPU time of typed and plain gets and updates"),
-    "contention": Command("bench.throughput.contention", "transactions beside writers, hot keys and a dead table"),
-    "write-rate": Command("bench.throughput.write_rate", "puts and transactions, compared with another checkout"),
-    "restart": Command("bench.cluster.restart", "the time until a killed node of a saturated cluster serves again"),
-    "self-check": Command("bench.cluster.self_check", "puts during a background check, compared with puts without"),
     "quiet-table": Command("bench.cluster.quiet_table", "the latency of a quiet table beside a saturated one"),
-    "growth": Command("bench.cluster.growth", "the pause of a split, the cost of history files, the time of a move"),
     "scale-out": Command("bench.cluster.scale_out", "puts with 3, 6 and 9 nodes that each have a fixed CPU quota"),
-    "network": Command("bench.network.run", "silent loss of a host and distance, compared with etcd; needless retries"),
-    "rocksdb-wal": Command("bench.storage.rocksdb_wal", "the cost of RocksDB's write-ahead log"),
-    "blob-files": Command("bench.storage.blob_files", "large values with and without blob files"),
-    "shard-families": Command("bench.storage.shard_families", "the cost of one more shard on a node with many shards"),
 }
 
 

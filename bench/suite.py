@@ -3,10 +3,10 @@
     python -m bench run                                     what `make bench` runs: all published results
     python -m bench run --page                              what `make bench-page` runs: the Performance page
     python -m bench run --brief                             the same records from shorter, noisier rounds
-    python -m bench run --full                              what `make bench-full` runs: all parts
+    python -m bench run --full                              all parts
     python -m bench run --only put --conc 50 --rounds 3     one change, measured quickly
     python -m bench run --parts failover --kills 5
-    python -m bench run --parts cliffs --against ../old     compared with another checkout
+    python -m bench run --parts conduit --against ../old    compared with another checkout
     python -m bench run --smoke --full                      every part with tiny counts, to see that it runs
 
 Records are under bench/results, the newest one of each part. A run with settings other than a part's own is saved as
@@ -28,69 +28,43 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from bench.clients import everyday, locks, sdk, sharded, watches
-from bench.cliffs import run as cliffs
-from bench.cluster import failover, idle, idle_machine, mirrors, scale_out, startup
+from bench.clients import everyday, sdk, sharded
+from bench.cluster import failover, idle_machine, scale_out
 from bench.commands import command_parser
 from bench.conduit import run as conduit
-from bench.embedded import comparison
 from bench.harness.checkouts import built_checkout
 from bench.postgres import run as postgres
-from bench.queues import groups, workers
 from bench.queues import run as queues
+from bench.queues import workers
 from bench.reporting import headline
 from bench.reporting.charts import draw
 from bench.reporting.goals import GOALS, goal_table
 from bench.reporting.provenance import check_commit, peer_versions, start_run
-from bench.reporting.records import EARLIER_NAMES, QUICK, RESULTS, Result, load_all, merged_facts, save
-from bench.request_path import links
-from bench.storage import deletions
-from bench.throughput import batches, core, cross_shard, kvdb, regatta, request_costs, saturation, sweeps, transactions
+from bench.reporting.records import QUICK, RESULTS, Result, load_all, merged_facts, save
+from bench.throughput import core, cross_shard, kvdb, request_costs
 
 PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "everyday": everyday.run,
     "postgres": postgres.run,
-    "blocking": postgres.blocking,
-    "one-machine": postgres.one_machine,
     "conduit": conduit.run,
     "sharded": sharded.run,
     "gets": kvdb.gets,
-    "requests": request_costs.writes,
+    "requests": request_costs.run,
     "sizes": kvdb.sizes,
     "cross-shard": cross_shard.run,
     "queue": queues.run,
-    "groups": groups.run,
     "worker": workers.run,
     "scale-out": scale_out.run,
     "failover": failover.run,
     "core": core.run,
-    "batches": batches.run,
-    "idle": idle.run,
     "idle-machine": idle_machine.run,
-    "other-requests": request_costs.others,
-    "cliffs": cliffs.reads,
-    "write-cliffs": cliffs.writes,
-    "shards": sweeps.shards,
-    "values": sweeps.values,
-    "nodes": sweeps.nodes,
-    "transports": sweeps.transports,
-    "saturation": saturation.run,
-    "startup": startup.run,
-    "links": links.run,
-    "deletions": deletions.run,
-    "transactions": transactions.run,
-    "regatta": regatta.run,
-    "embedded": comparison.run,
-    "locks": locks.run,
     "sdk": sdk.run,
-    "watches": watches.run,
-    "mirrors": mirrors.run,
 }
 PAGE_PARTS = ("conduit", "postgres", "everyday", "queue", "worker", "failover")  # docs/reference/performance.md
 MORE_PARTS = ("sharded", "gets", "requests", "sizes", "cross-shard", "scale-out")
 BENCH = (*PAGE_PARTS, *MORE_PARTS)
 # They take `--against`.
-COMPARING_PARTS = ("conduit", "postgres", "everyday", "blocking", "one-machine", "cliffs", "write-cliffs")
+COMPARING_PARTS = ("conduit", "postgres", "everyday")
 
 
 def make_parser() -> argparse.ArgumentParser:
@@ -110,10 +84,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument("--calls", type=int, default=0, help="calls of each workload, instead of --seconds")
     parser.add_argument("--transport", default="", help="transport of the gateway: native or grpcio; default: its own")
     parser.add_argument("--kills", type=int, default=10, help="part failover: how many nodes to kill")
-    parser.add_argument(
-        "--startup-keys", type=int, default=1_000_000, help="part startup: how many keys the cluster has"
-    )
-    parser.add_argument("--backlog", type=int, default=1_000_000, help="parts queue and groups: the waiting jobs")
+    parser.add_argument("--backlog", type=int, default=1_000_000, help="part queue: the waiting jobs")
     parser.add_argument("--coordinators", type=int, default=3)
     parser.add_argument(
         "--against",
@@ -161,7 +132,6 @@ def arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
     if given.smoke:
         given.rounds, given.calls, given.conc, given.conn, given.keys = 1, 200, "20", "8", 200
         given.coordinators = 1
-    given.parts = ",".join(EARLIER_NAMES.get(part, part) for part in given.parts.split(","))
     if unknown := set(given.parts.split(",")) - set(PARTS):
         parser.error(f"--parts: unknown part {', '.join(sorted(unknown))}; choose from {', '.join(PARTS)}")
     if given.against and not set(given.parts.split(",")) <= set(COMPARING_PARTS):

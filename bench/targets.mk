@@ -8,7 +8,7 @@ tool-%:
 	@scripts/go_tools.sh $*
 
 bench: bench-tools build-release ## compare with PostgreSQL and etcd, and measure scale-out and failover (about 45 minutes); PARTS=a,b selects parts
-	scripts/setup_bench.sh  # PySyncObj is installed into the built environment
+	scripts/setup_bench.sh  # the other systems' clients are installed into the built environment
 	$(PYTHON) -m bench run $(if $(PARTS),--parts $(PARTS))
 
 bench-page: build-release ## measure and write the Performance page (about 25 minutes); PARTS=a,b only measures those parts
@@ -16,19 +16,11 @@ bench-page: build-release ## measure and write the Performance page (about 25 mi
 	$(PYTHON) -m bench run --page $(if $(PARTS),--parts $(PARTS))
 	$(if $(PARTS),,$(PYTHON) -m bench publish)
 
-bench-full: bench-tools build-release ## run all benchmark parts (over an hour); PARTS=sdk,core selects parts
-	scripts/setup_bench.sh  # PySyncObj is installed into the built environment
-	$(PYTHON) -m bench run $(if $(PARTS),--parts $(PARTS),--full)
-
 counts: build-release ## count instructions, system calls and wake-ups per operation (needs valgrind); CASES=get,put selects cases, ARGS=--help lists options
 	$(PYTHON) -m bench counts $(CASES:%=--cases %) $(ARGS)
 
 soak: build-release ## run a mixed workload, track throughput and memory, and verify the writes; MINUTES=10 TTL=0
 	$(PYTHON) -m bench soak --minutes $(or $(MINUTES),10) --ttl $(or $(TTL),0)
-
-profile: bench-tools build-release ## profile the gateway and node-1 under load; OPERATION=get CONC=200 changes the workload
-	scripts/setup_bench.sh  # py-spy is installed into the built environment
-	$(PYTHON) -m bench profile --operation $(or $(OPERATION),put) --conc $(or $(CONC),50)
 
 k6-gateway-bench: tool-k6 build-release ## run KvDB's k6 mix: up to 50 clients, 20% writes (50 s); GATEWAY=host:port uses an existing cluster
 	@$(PYTHON) -m bench load-tools k6-gateway

@@ -89,7 +89,9 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
     indexes = f"{keep_files}-indexes INDEXES_SEED={base} make indexes-test MINUTES={minutes}"
     bookings = f"{keep_files}-bookings BOOKINGS_SEED={base} make bookings-test RACES={options.races}"
     rewrite = f"{keep_files}-rewrite {PYTHON} -m pytest -q -s tests/campaigns/indexes/test_rewrite_under_faults.py"
-    public_data = f"{keep_files}-public-data PUBLIC_DATA_SEED={base} make public-data-test"
+    public_data = f"{keep_files}-public-data PUBLIC_DATA_SEED={base} {PYTHON} -m pytest -q -s"
+    public_data += " tests/campaigns/indexes/test_public_data.py"
+    models = f"{keep_files}-models {PYTHON} -m pytest -q -s tests/campaigns/indexes/test_changing_models.py"
     queues = f"{keep_files}-queues QUEUES_SEED={base} make queues-test"
     groups = f"{keep_files}-groups QUEUES_SEED={base} QUEUES_BATCH=100 QUEUES_GROUP_JOBS={options.races} {PYTHON}"
     groups += " -m pytest -q -s tests/campaigns/queues/test_queues_under_faults.py -k groups_keep"
@@ -112,7 +114,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("growth", f"{keep_files}-growth make growth", 35, r"[\d,]+ rows, \d+ transfers, .* restores"),
         Part("indexes", indexes, 15 + 2 * minutes, r"equal to SQLite: .*|\d+ failovers"),
         Part("bookings", bookings, 25 + options.races / 500, r"\d+ races, each .*|\d+ clients for one room.*"),
-        Part("models", f"{keep_files}-models make models-test", 35, r"\d+ requests, none failed.*"),
+        Part("models", models, 35, r"\d+ requests, none failed.*"),
         Part("rewrite", rewrite, 35, r"^rewrite of .*"),
         Part("public-data", public_data, 60, r"^flights-.* equal SQLite's|^\d+ passed"),
         Part("queues", queues, 35, r"\d+ jobs took effect once.*|a job of ten leases ran once"),

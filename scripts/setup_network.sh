@@ -1,14 +1,11 @@
 #!/usr/bin/env bash
-# Installs what `make network-test` needs. With --bench, also etcd for `python -m bench network`.
+# Installs what `make network-test` needs.
 # With --systemd, also what the machines of `make production-test` need.
 set -euo pipefail
 packages=()
 want() { command -v "$1" >/dev/null 2>&1 || packages+=("$2"); }
 want ip iproute2
 want nft nftables
-if [[ " $* " == *" --bench "* ]]; then
-    want etcd etcd-server
-fi
 if [[ " $* " == *" --systemd "* ]]; then
     want systemd-nspawn systemd-container
     want sudo sudo

@@ -57,14 +57,8 @@ container-engine:
 compose-test: container-engine wheels ## test the Docker Compose cluster end to end
 	$(PYTHON) scripts/compose_test.py
 
-installing: build ## test the documented installation methods, including compilation (minutes); INTO=python3.13 selects the interpreter
-	COMPILE=1 INTO=$(INTO) $(PYTHON) -m pytest -q tests/system/deploy/test_installing.py
-
 test-frameworks: build ## run upstream framework tests against flotta.contrib (minutes); ONLY=django selects one, INTO=python3.13 the interpreter
 	$(PYTHON) scripts/test_frameworks.py --only "$(ONLY)" --python "$(INTO)" $(SEEDS:%=--seeds %) $(SIM_BASE:%=--base %)
-
-kvdb-sequences: build ## replay the requests of KvDB's scripts and load tools; TRANSPORT=grpcio uses grpcio
-	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/system/gateway/test_kvdb_sequences.py
 
 mixed-releases: build ## test a cluster that mixes this release with the built checkout OTHER=/path (15 minutes; needs root)
 	$(PYTHON) tests/releases/mixed_queue.py $(OTHER)
@@ -115,12 +109,6 @@ indexes-test: build ## compare indexes with SQLite, and race for a unique value,
 bookings-test: build ## race for rooms with queries in transactions, while leaders are killed and the table splits; RACES=100000
 	BOOKINGS_RACES=$(or $(RACES),100000) $(PYTHON) -m pytest -q -s tests/campaigns/transactions/test_booking_races.py
 
-models-test: build ## change the models of the Conduit example under load, with two versions serving
-	$(PYTHON) -m pytest -q -s tests/campaigns/indexes/test_changing_models.py
-
-public-data-test: build ## load public data sets as they ship and as pandas saves them, and compare index queries with SQLite
-	$(PYTHON) -m pytest -q -s tests/campaigns/indexes/test_public_data.py
-
 queues-test: build ## run 20,000 jobs while workers, gateways and leaders are killed and the table splits
 	$(PYTHON) -m pytest -q -s tests/campaigns/queues/test_queues_under_faults.py tests/campaigns/queues/test_worker_under_faults.py \
 		tests/campaigns/queues/test_rolling_deployments.py tests/campaigns/queues/test_worker_manual.py
@@ -134,12 +122,6 @@ applications-test: build ## run Airflow, Superset and a Django site from PyPI wh
 
 limits: build ## try the limits of docs/reference/limits.md at their stated sizes, under writes; CHECKS="batch watches" selects checks
 	$(PYTHON) tests/campaigns/limits/run.py $(CHECKS)
-
-bank-embedded: build ## check bank transfers in an embedded database under kills, pauses and partitions (needs root); MINUTES=5
-	BANK_SECONDS=$$(($(or $(MINUTES),5) * 60)) $(PYTHON) -m pytest -q -s tests/system/embedded/test_embedded_bank.py
-
-self-care: build ## test self-healing under load with lost, added and drained nodes and clock skew (needs faketime); TRANSPORT=grpcio uses grpcio
-	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/e2e/cluster/test_self_care.py tests/system/cluster/test_wrong_clocks.py
 
 kubernetes-test: build ## test the Helm chart on a real kubelet under write load (needs root and micromamba); ARGS=--help lists the steps
 	$(PYTHON) tests/campaigns/kubernetes/run.py $(ARGS)
@@ -165,22 +147,3 @@ bursts: build-release ## check bursts and overload for each kind of call; ARGS=-
 
 fuzz: ## fuzz each decoder for SECONDS=n; new inputs go to native/fuzz/corpus
 	scripts/fuzz.sh $(or $(SECONDS),60)
-
-# Deprecated targets keep working, but `make help-all` omits them.
-DEPRECATED += sim-archive sim-cluster sim-commits sim-embedded sim-growth sim-locks sim-network sim-sdk sim-split
-DEPRECATED += sim-planted sim-archive-planted sim-cluster-planted sim-commits-planted sim-growth-planted
-DEPRECATED += sim-locks-planted sim-network-planted sim-sdk-planted sim-split-planted
-DEPRECATED += test-times test-select
-.PHONY: $(DEPRECATED)
-
-test-times test-select:
-	@echo '`make $@` is deprecated and does nothing: folders and the marker `slow` choose the tests of `make test`'
-
-$(filter-out %-planted sim-embedded test-%,$(DEPRECATED)): sim-%: build
-	$(SIM) --world $*
-
-$(filter %-planted,$(DEPRECATED)): sim%planted: build
-	$(SIM) --world $(or $(subst -,,$*),shards) --planted
-
-sim-embedded: build
-	SIM_EMBEDDED_SEEDS=$(or $(SEEDS),12) $(PYTHON) -m pytest -q $(SIDE_BY_SIDE) tests/simulation/test_embedded_*.py

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.clients.locks import WithClient, by_program, program_table
+from bench.clients.client_runs import WithClient, by_program, program_table
 from bench.harness.checkouts import OURS, checkouts, python_of
 from bench.harness.programs import Call, running
 from bench.harness.rounds import Bench, Cell, Plan

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
@@ -17,18 +16,15 @@ import grpc
 import grpc.aio
 from flotta_proto.primatomic import kv_pb2, locks_pb2
 from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceStub
-from flotta_proto.primatomic.locks_pb2_grpc import HolderServiceStub, LockServiceStub
+from flotta_proto.primatomic.locks_pb2_grpc import LockServiceStub
 
 from bench.harness.generators import NAMESPACE
-from bench.harness.program_base import Program, keys_of, main, put_all
+from bench.harness.program_base import Program, keys_of, put_all
 from bench.harness.stats import Load, load_from
 
 TTL_MS = 60_000
 LEASE_S = 600
 LOCK = "lock"
-FIRST_LOAD = 0
-KEEP_EVERY_S = 3
-STREAMS_MAX = 900  # on one connection
 
 
 class Client(Program, ABC):
@@ -40,9 +36,6 @@ class Client(Program, ABC):
 
     @abstractmethod
     async def put_one(self, key: str, value: bytes) -> None: ...
-
-    @abstractmethod
-    async def put_one_expiring(self, key: str, value: bytes) -> None: ...
 
     @abstractmethod
     async def get_one(self, key: str) -> None: ...
@@ -65,13 +58,6 @@ class Client(Program, ABC):
         if not self._values:
             self._values = dict.fromkeys(keys, data)
         return await put_all(lambda key, data: self.put_one(key.decode(), data), keys, data, in_flight)
-
-    async def put_expiring(self, load: int, calls: int, in_flight: int, value: str) -> Load:
-        """Put keys with a TTL."""
-        put = self.put_one_expiring
-        return await put_all(
-            lambda key, data: put(key.decode(), data), keys_of(load, calls), bytes.fromhex(value), in_flight
-        )
 
     async def read(self, load: int, calls: int, in_flight: int, value: str) -> Load:
         """Linearizable gets."""
@@ -117,27 +103,17 @@ class OfFlotta(Client):
 
     def __init__(self) -> None:
         super().__init__()
-        self._address = ""
         self._keys: Any = None
         self._locks: Any = None
-        self._holders: Any = None
-        self._waiting: dict[str, asyncio.Queue[tuple[int, float]]] = {}  # the client that has each lock, and since when
-        self._has: dict[str, str] = {}  # the claim that holds each lock
-        self._parked: list[asyncio.Task[None]] = []
 
     async def connect(self, address: str) -> None:
-        self._address = address
         channel = grpc.aio.insecure_channel(address)
         self._keys, self._locks = KeyValueServiceStub(channel), LockServiceStub(channel)
-        self._holders = HolderServiceStub(channel)
         await self._keys.CreateNamespace(kv_pb2.CreateNamespaceRequest(namespace=NAMESPACE), wait_for_ready=True)
         await self._locks.CreateLock(locks_pb2.CreateLockRequest(namespace=NAMESPACE, key=LOCK))
 
     async def put_one(self, key: str, value: bytes) -> None:
         await self._keys.PutKey(kv_pb2.PutKeyRequest(namespace=NAMESPACE, key=key, value=value))
-
-    async def put_one_expiring(self, key: str, value: bytes) -> None:
-        await self._keys.PutKey(kv_pb2.PutKeyRequest(namespace=NAMESPACE, key=key, value=value, ttl_ms=TTL_MS))
 
     async def get_one(self, key: str) -> None:
         await self._keys.GetKey(kv_pb2.GetKeyRequest(namespace=NAMESPACE, key=key))
@@ -153,56 +129,6 @@ class OfFlotta(Client):
     async def release(self, client: int, held: Any) -> None:
         request = locks_pb2.ReleaseLockRequest(namespace=NAMESPACE, key=LOCK)
         await self._locks.ReleaseLock(request, metadata=_session(client))
-
-    async def park(self, clients: int, locks: int) -> None:
-        """Let clients wait for locks that others hold. Returns once all of them wait."""
-        channels = [grpc.aio.insecure_channel(self._address, [("n", n)]) for n in range(clients // STREAMS_MAX + 1)]
-        stubs = [LockServiceStub(channel) for channel in channels]
-        names = [f"parked-{number}" for number in range(locks)]
-        for name in names:
-            await self._locks.CreateLock(locks_pb2.CreateLockRequest(namespace=NAMESPACE, key=name))
-            self._waiting[name] = asyncio.Queue()
-
-        async def wait(client: int, name: str) -> None:
-            request = locks_pb2.AcquireLockRequest(namespace=NAMESPACE, key=name)
-            stub, metadata = stubs[client % len(stubs)], (*_session(client), ("primatomic-claim", f"claim-{client}"))
-            await stub.AcquireLock(request, wait_for_ready=True, metadata=metadata)
-            self._has[name] = f"claim-{client}"
-            self._waiting[name].put_nowait((client, time.perf_counter()))
-
-        async def keep() -> None:
-            while True:
-                held = [locks_pb2.Held(key=name, claim=claim) for name, claim in self._has.items()]
-                await self._holders.KeepAlive(locks_pb2.KeepAliveRequest(namespace=NAMESPACE, held=held))
-                await asyncio.sleep(KEEP_EVERY_S)
-
-        self._parked.append(asyncio.create_task(keep()))
-
-        for client in range(clients):
-            self._parked.append(asyncio.create_task(wait(client, names[client % locks])))
-            if client % 100 == 99:
-                await asyncio.sleep(0.02)
-        for name in names:
-            described = locks_pb2.DescribeLockRequest(namespace=NAMESPACE, key=name)
-            while (await self._locks.DescribeLock(described)).waiting < clients // locks - 1:  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
-
-    async def wake(self, calls: int) -> Load:
-        """The time from a release until the next client has the lock, while all others still wait."""
-        times_ms, names, began_s = list[float](), list(self._waiting), time.perf_counter()
-        for number in range(calls):
-            name = names[number % len(names)]
-            await self._waiting[name].get()
-            before_s = time.perf_counter()
-            released = await self._locks.ForceReleaseLock(
-                locks_pb2.ForceReleaseLockRequest(namespace=NAMESPACE, key=name)
-            )
-            if not released.released:
-                raise RuntimeError(f"no client held the lock {name}")
-            client, woken_s = await self._waiting[name].get()
-            self._waiting[name].put_nowait((client, woken_s))
-            times_ms.append((woken_s - before_s) * 1e3)
-        return load_from(times_ms, calls, time.perf_counter() - began_s)
 
 
 def _session(client: int) -> tuple[tuple[str, str], ...]:
@@ -229,10 +155,6 @@ class OfEtcd(Client):
 
     async def put_one(self, key: str, value: bytes) -> None:
         await self._keys.Put(self._kv.PutRequest(key=key.encode(), value=value))
-
-    async def put_one_expiring(self, key: str, value: bytes) -> None:
-        """All keys share a lease, which is the cheapest way."""
-        await self._keys.Put(self._kv.PutRequest(key=key.encode(), value=value, lease=self._leases[0]))
 
     async def get_one(self, key: str) -> None:
         await self._keys.Range(self._kv.RangeRequest(key=key.encode()))
@@ -275,9 +197,6 @@ class OfRedis(Client):
     async def put_one(self, key: str, value: bytes) -> None:
         await self._redis.set(key, value)
 
-    async def put_one_expiring(self, key: str, value: bytes) -> None:
-        await self._redis.set(key, value, px=TTL_MS)
-
     async def get_one(self, key: str) -> None:
         await self._redis.get(key)
 
@@ -289,9 +208,3 @@ class OfRedis(Client):
 
     async def release(self, client: int, held: Any) -> None:
         await self._redis.rpush(LOCK, b"token")
-
-
-SYSTEMS = {"flotta": OfFlotta, "etcd": OfEtcd, "redis": OfRedis}
-
-if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1:], SYSTEMS))

@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from bench.clients import without_leader
-from bench.clients.locks import WithClient, by_program, in_use, program_table
+from bench.clients.client_runs import WithClient, by_program, in_use, program_table
 from bench.harness.programs import Call, Programs, running
 from bench.harness.rounds import Bench, Cell, Plan
 from bench.harness.stats import Measure, Spread, ratios

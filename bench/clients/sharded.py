@@ -14,7 +14,7 @@ from pathlib import Path
 from statistics import median
 
 from bench.clients import everyday, sdk
-from bench.clients.locks import WithClient, by_program
+from bench.clients.client_runs import WithClient, by_program
 from bench.harness.programs import Call, Programs, running
 from bench.harness.rounds import Bench, Plan
 from bench.harness.stats import Measure, Spread, ratios

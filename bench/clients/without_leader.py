@@ -20,7 +20,7 @@ from typing import Any
 from flotta import Client, FlottaError
 from flotta_cluster.hashing import shard_index
 
-from bench.clients.locks import WithClient
+from bench.clients.client_runs import WithClient
 from bench.harness.programs import running
 from bench.harness.stats import Load, Spread, spread
 from bench.harness.systems import Flotta, flotta

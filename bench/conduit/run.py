@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench import ROOT
-from bench.clients.locks import by_program, program_table
+from bench.clients.client_runs import by_program, program_table
 from bench.harness.certificates import Certificates, make_certificates
 from bench.harness.checkouts import OTHER, OURS, checkouts, python_of
 from bench.harness.machine import wait_for_port

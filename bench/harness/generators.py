@@ -91,12 +91,9 @@ GATEWAY = ROOT / "proto" / "kvdb" / "gateway.proto"
 ETCD = ROOT / "bench" / "protos" / "etcd_kv.proto"
 PRIMATOMIC = ROOT / "proto" / "primatomic" / "kv.proto"
 STRONG = b"\x08\x01"  # ReadOptions.consistency
-LINEARIZABLE = b"\x28\x01"  # RangeRequest.linearizable
 NAMESPACE = "bench"
 REGATTA_TABLE = "bench"
 OF_TABLE = {"table": base64.b64encode(REGATTA_TABLE.encode()).decode()}
-TO_THE_END = base64.b64encode(b"\0").decode()
-RANGE_ROWS = 100
 DIALECTS = {
     ("flotta", "put"): Dialect(
         GATEWAY,
@@ -122,29 +119,11 @@ DIALECTS = {
     ("etcd", "get"): Dialect(
         ETCD, "etcdserverpb.KV.Range", lambda key, value: {"key": key}, lambda key, value: _field(1, key)
     ),
-    ("etcd", "range"): Dialect(
-        ETCD,
-        "etcdserverpb.KV.Range",
-        lambda key, value: {"key": key, "range_end": TO_THE_END, "limit": RANGE_ROWS},
-        lambda key, value: _field(1, key),
-    ),
     ("regatta", "put"): Dialect(
         None,
         "regatta.v1.KV.Put",
         lambda key, value: {**OF_TABLE, "key": key, "value": value},
         lambda key, value: _field(1, REGATTA_TABLE.encode()) + _field(2, key) + _field(3, value),
-    ),
-    ("regatta", "get"): Dialect(
-        None,
-        "regatta.v1.KV.Range",
-        lambda key, value: {**OF_TABLE, "key": key, "linearizable": True},
-        lambda key, value: _field(1, REGATTA_TABLE.encode()) + _field(2, key) + LINEARIZABLE,
-    ),
-    ("regatta", "range"): Dialect(
-        None,
-        "regatta.v1.KV.Range",
-        lambda key, value: {**OF_TABLE, "key": key, "range_end": TO_THE_END, "limit": RANGE_ROWS, "linearizable": True},
-        lambda key, value: _field(1, REGATTA_TABLE.encode()) + _field(2, key),
     ),
     ("primatomic", "put"): Dialect(
         PRIMATOMIC,
@@ -152,84 +131,12 @@ DIALECTS = {
         lambda key, value: {"namespace": NAMESPACE, "key": _as_text(key), "value": value},
         lambda key, value: _field(1, key) + _field(2, NAMESPACE.encode()) + _field(3, value),
     ),
-    ("primatomic", "get"): Dialect(
-        PRIMATOMIC,
-        "primatomic.v1.KeyValueService.GetKey",
-        lambda key, value: {"namespace": NAMESPACE, "key": _as_text(key)},
-        lambda key, value: _field(1, key) + _field(2, NAMESPACE.encode()),
-    ),
 }
 
 BATCHES = {
     ("flotta", "get"): BatchDialect("flotta.kv.v1.Kv.Batch", "items", 1, "get", 1),
     ("flotta", "put"): BatchDialect("flotta.kv.v1.Kv.Batch", "items", 1, "put", 2),
     ("etcd", "put"): BatchDialect("etcdserverpb.KV.Txn", "success", 2, "request_put", 2),
-}
-
-
-@dataclass(frozen=True)
-class TxnDialect:
-    """A transaction: if all keys exist, put all of them. Each key has a compare."""
-
-    method: str
-    compare: dict[str, Any]
-    put: str
-    proto: Path | None = None  # None: ghz learns it from the server
-
-    def json_request(self, keys: Sequence[bytes], value: bytes) -> dict[str, Any]:
-        names, encoded = [base64.b64encode(key).decode() for key in keys], base64.b64encode(value).decode()
-        return {
-            "compare": [{**self.compare, "key": name} for name in names],
-            "success": [{self.put: {"key": name, "value": encoded}} for name in names],
-        }
-
-
-class FlottaTxnDialect(TxnDialect):
-    """Flotta's transaction, which is a field of its request."""
-
-    def json_request(self, keys: Sequence[bytes], value: bytes) -> dict[str, Any]:
-        found = super().json_request(keys, value)
-        return {"txn": {"compares": found["compare"], "success": found["success"]}}
-
-
-class RegattaTxnDialect(TxnDialect):
-    """Armada's transaction on one table. A compare without a value asks whether the key exists."""
-
-    def json_request(self, keys: Sequence[bytes], value: bytes) -> dict[str, Any]:
-        return {**OF_TABLE, **super().json_request(keys, value)}
-
-
-class CallDialect(TxnDialect):
-    """A call of a function that does the same on the storage node (`bench/throughput/two_keys.py`)."""
-
-    def json_request(self, keys: Sequence[bytes], value: bytes) -> dict[str, Any]:
-        arguments = [{"data": base64.b64encode(one).decode()} for one in (*keys, value)]
-        return {"call": {"function": "put_both", "arguments": arguments}}
-
-
-class ManyCallsDialect(CallDialect):
-    """Many such calls in one request."""
-
-    def json_request(self, keys: Sequence[bytes], value: bytes) -> dict[str, Any]:
-        pairs = [keys[start : start + 2] for start in range(0, len(keys), 2)]
-        return {"calls": [super(ManyCallsDialect, self).json_request(pair, value) for pair in pairs]}
-
-
-CALL = CallDialect("flotta.txn.v1.Functions.Call", {}, "")
-MANY_CALLS = ManyCallsDialect("flotta.txn.v1.Functions.CallMany", {}, "")
-TXNS = {
-    "regatta": RegattaTxnDialect("regatta.v1.KV.Txn", {}, "request_put"),
-    "flotta": FlottaTxnDialect(
-        "flotta.txn.v1.Transactions.Commit",
-        {"target": "VERSION", "relation": "GREATER", "version": "0"},
-        "put",
-    ),
-    "etcd": TxnDialect(
-        "etcdserverpb.KV.Txn",
-        {"target": "VERSION", "result": "GREATER", "version": "0"},
-        "request_put",
-        ETCD,
-    ),
 }
 
 
@@ -269,11 +176,7 @@ def shuffled_keys(count: int, seed: int) -> list[bytes]:
 
 
 def ghz(target: Target, work: Work, folder: Path) -> Load:
-    dialect: Dialect | TxnDialect
-    if work.operation in ("txn", "call"):
-        dialect = TXNS[target.speaks] if work.operation == "txn" else CALL if work.batch == 2 else MANY_CALLS
-    else:
-        dialect = dialect_of(target.speaks, work.operation, work.batch)
+    dialect = dialect_of(target.speaks, work.operation, work.batch)
     bodies = work.bodies or [dialect.json_request(keys, work.value) for keys in work.groups()]
     data = folder / "ghz-data.json"
     data.write_text(json.dumps(bodies))

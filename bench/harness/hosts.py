@@ -1,4 +1,4 @@
-"""Three hosts in network namespaces on one bridge, with packet filters and delay lines.
+"""Three hosts in network namespaces on one bridge, with packet filters.
 
 The program itself is the client host. It is the init of its own PID, mount and network namespaces, so no packet can
 leave them, and the kernel removes all processes, devices and rules when it exits, even after SIGKILL.
@@ -22,8 +22,6 @@ HOSTS = (1, 2, 3)
 CLIENT = 100
 NAMESPACES = Path("/run/netns")
 FOLDER_VARIABLE = "SANDBOX_FOLDER"
-DELAY_LINE = Path(__file__).with_name("delay_line.py")
-TAP_QUEUE_FRAMES = 20_000  # so that none is lost while the delay line waits for a CPU
 
 
 def ip_of(host: int) -> str:
@@ -116,24 +114,3 @@ def dropping(rules: Mapping[int, str]) -> Iterator[None]:
         yield
         if not any(re.search("counter packets [1-9]", _run("nft list table ip fault", host)) for host in rules):
             raise RuntimeError(f"no packet matched {rules}")
-
-
-@contextmanager
-def delayed(host: int, round_trip_ms: int) -> Iterator[None]:
-    """Puts a delay line between a host and the bridge. It runs in user space, since some kernels lack netem."""
-    side, near, far = (f"{name}{host}" for name in ("side", "near", "far"))
-    with ExitStack() as undo:
-        _run(f"ip link add {side} up type bridge")
-        undo.callback(_run, f"ip link delete {side}")
-        for tap, bridge in ((near, side), (far, "lan")):
-            _run(f"ip tuntap add {tap} mode tap")
-            undo.callback(_run, f"ip link delete {tap}")
-            _run(f"ip link set {tap} master {bridge} txqueuelen {TAP_QUEUE_FRAMES} up")
-        _run(f"ip link set port{host} master {side}")
-        undo.callback(_run, f"ip link set port{host} master lan")
-        command = [sys.executable, str(DELAY_LINE), near, far, str(round_trip_ms / 2)]
-        line = undo.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
-        assert line.stdout is not None
-        if not line.stdout.readline():
-            raise SystemExit("error: the delay line did not start")
-        yield

@@ -1,6 +1,6 @@
 """The fields that real clients send besides a key and a value, so that a load generator can send the same requests.
 
-A plain request has a key, a value and, for a read, STRONG. Each other shape is named after the client that sends it.
+A plain request has a key and a value. Each other shape is named after the client that sends it.
 
 A request that depends on the state of its key is the only one for this key in its run, so its condition holds when it
 arrives.
@@ -27,7 +27,6 @@ TTL_MS = 3_600_000
 BATCH = 500
 TIMEOUT_S = 30
 CALLER = {"tenant_id": "dev", "principal": "bench"}
-STRONG = {"consistency": "STRONG"}
 
 Fields = dict[str, Any]
 
@@ -51,18 +50,13 @@ def _with_id(**options: Any) -> Callable[[pb.GetResponse], Fields]:
     return lambda _: {"ctx": {"request_id": request_id()}, "options": {"require_idempotency": True, **options}}
 
 
-def _without_id(_: pb.GetResponse) -> Fields:
-    """As long as a put of the SDK. Gateways ignore a malformed `traceparent`."""
-    return {"ctx": {"traceparent": request_id()}, "options": {"durability": "QUORUM_SYNC"}}
-
-
 def _kvdb_id() -> Fields:
     return {"request_id": str(uuid.uuid4())}
 
 
-def _of_caller(**more: Any) -> Callable[[pb.GetResponse], Fields]:
+def _of_caller(_: pb.GetResponse) -> Fields:
     """A request of KvDB's clients."""
-    return lambda _: {"ctx": {**_kvdb_id(), **CALLER}, **more}
+    return {"ctx": {**_kvdb_id(), **CALLER}}
 
 
 def _of_k6(_: pb.GetResponse) -> Fields:
@@ -71,26 +65,9 @@ def _of_k6(_: pb.GetResponse) -> Fields:
     return {"ctx": {**_kvdb_id(), **CALLER}, "options": options}
 
 
-def _traced(**more: Any) -> Callable[[pb.GetResponse], Fields]:
-    def fields(_: pb.GetResponse) -> Fields:
-        parent = f"00-{secrets.token_hex(16)}-{secrets.token_hex(8)}-01"
-        return {"ctx": {**_kvdb_id(), **CALLER, "traceparent": parent}, **more}
-
-    return fields
-
-
-def _in_session(known: pb.GetResponse) -> Fields:
-    """A read in the SDK's `session()`. Any replica that has the session's writes may answer."""
-    seen = {"session_revision": str(known.revision), "session_shard_count": known.shard_count}
-    return {"options": {"consistency": "EVENTUAL", "read_mode": "READ_YOUR_WRITES", **seen}}
-
-
 SHAPES: dict[tuple[str, str], Shape] = {
-    ("put", "id"): Shape(lambda _: {"ctx": _kvdb_id()}),
-    ("put", "KvDB"): Shape(_of_caller()),
-    ("put", "KvDB traced"): Shape(_traced()),
+    ("put", "KvDB"): Shape(_of_caller),
     ("put", "KvDB k6"): Shape(_of_k6),
-    ("put", "no id"): Shape(_without_id),
     ("put", "SDK"): Shape(_with_id()),
     ("put", "SDK ttl"): Shape(_with_id(ttl_ms=str(TTL_MS))),
     ("put", "SDK if_absent"): Shape(_with_id(if_not_exists=True), "absent"),
@@ -99,13 +76,6 @@ SHAPES: dict[tuple[str, str], Shape] = {
         "known",
     ),
     ("delete", "SDK"): Shape(_with_id(), "present"),
-    ("get", "id"): Shape(lambda _: {"ctx": _kvdb_id(), "options": STRONG}),
-    ("get", "KvDB"): Shape(_of_caller(options=STRONG)),
-    ("get", "KvDB traced"): Shape(_traced(options=STRONG)),
-    ("get", "KvDB k6"): Shape(_of_caller(options={**STRONG, "read_mode": "READ_YOUR_WRITES"})),
-    ("get", "SDK session"): Shape(_in_session, "known"),
-    ("get", "SDK EVENTUAL"): Shape(lambda _: {"options": {"consistency": "EVENTUAL"}}),
-    ("get", "SDK head_only"): Shape(lambda _: {"options": STRONG, "head_only": True}),
 }
 
 

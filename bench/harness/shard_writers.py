@@ -106,8 +106,3 @@ def longest_silence_s(acks: Sequence[float], since: float, until: float) -> floa
     inside = [moment for moment in acks if since < moment < until]
     marks = [since, *inside, until]
     return max(after - before for before, after in pairwise(marks))
-
-
-def first_after_s(acks: Sequence[float], since: float) -> float:
-    """The time from `since` to the first acknowledged write."""
-    return next(moment for moment in acks if moment > since) - since

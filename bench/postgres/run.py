@@ -1,7 +1,6 @@
 """Rows, an index and jobs from a Python program, compared with PostgreSQL.
 
-In the parts `postgres` and `blocking`, both systems keep three copies, and commit when two are on disk. In
-`one-machine`, both keep one.
+Both systems keep three copies, and commit when two are on disk.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.clients.locks import WithClient, by_program, program_table
+from bench.clients.client_runs import WithClient, by_program, program_table
 from bench.harness.checkouts import OTHER, OURS, checkouts, python_of
 from bench.harness.machine import cpu_s
 from bench.harness.programs import Call, running
@@ -26,7 +25,7 @@ from bench.reporting.records import Result
 from bench.reporting.tables import by_cell, failures, rate_ratio_table
 
 PROGRAMS = "bench.postgres.programs"
-BLOCKING_PROGRAMS = "bench.postgres.blocking_programs"
+COPIES = 3
 SMOKE_CALLS = 64
 
 
@@ -65,12 +64,6 @@ ROWS = [
 ]
 
 
-BLOCKING_CELLS = {row.operation: row.cell for row in ROWS if row.cell.concurrency == 1} | {
-    "EVENTUAL get": Call("stale_read", 1),
-    "increment": Call("increment", 1),
-}
-
-
 class ServiceWithClient(WithClient):
     """Lets the service count and pause its own processes, since PostgreSQL's come and go."""
 
@@ -83,40 +76,21 @@ class ServiceWithClient(WithClient):
 
 
 def run(given: Namespace, folder: Path) -> Result:
-    return result_of(_measure(given, folder, PROGRAMS, [row.cell for row in ROWS], copies=3))
-
-
-def blocking(given: Namespace, folder: Path) -> Result:
-    measures = _measure(given, folder, BLOCKING_PROGRAMS, list(BLOCKING_CELLS.values()), copies=3)
-    return _blocking_result("blocking", "One blocking caller, three copies", measures)
-
-
-def one_machine(given: Namespace, folder: Path) -> Result:
-    measures = _measure(given, folder, BLOCKING_PROGRAMS, list(BLOCKING_CELLS.values()), copies=1)
-    return _blocking_result("one-machine", "One blocking caller, one copy", measures)
-
-
-def _measure(given: Namespace, folder: Path, module: str, workloads: Sequence[Cell], *, copies: int) -> list[Measure]:
     plan = Plan(given.rounds, given.seconds, SMOKE_CALLS if given.smoke else given.calls)
-    options = {"nodes": copies, "coordinators": min(copies, given.coordinators), "transport": given.transport}
+    options = {"nodes": COPIES, "coordinators": given.coordinators, "transport": given.transport}
     with contextlib.ExitStack() as stack:
         clients = []
         for name, checkout in checkouts(given).items():
             cluster = stack.enter_context(flotta(folder / name, shards=1, checkout=checkout, **options))
             cluster.name = name
             python = python_of(checkout)
-            clients.append(ServiceWithClient(folder / f"{name}-client", cluster, module, OURS, python=python))
-        server = stack.enter_context(postgres(folder / "postgres", standbys=copies - 1))
-        clients.append(ServiceWithClient(folder / "postgres-client", server, module))
+            clients.append(ServiceWithClient(folder / f"{name}-client", cluster, PROGRAMS, OURS, python=python))
+        server = stack.enter_context(postgres(folder / "postgres", standbys=COPIES - 1))
+        clients.append(ServiceWithClient(folder / "postgres-client", server, PROGRAMS))
         cells: dict[str, tuple[Target, Sequence[Cell]]] = {}
         for client in clients:
-            cells[client.name] = (stack.enter_context(running(client)), workloads)
-        return Bench(folder, plan, {"program": by_program}).run(cells)
-
-
-def _blocking_result(part: str, title: str, measures: list[Measure]) -> Result:
-    tables = [program_table(title, measures), rate_ratio_table(BLOCKING_CELLS, measures)]
-    return Result(part, tables, {}, measures, failures(measures))
+            cells[client.name] = (stack.enter_context(running(client)), [row.cell for row in ROWS])
+        return result_of(Bench(folder, plan, {"program": by_program}).run(cells))
 
 
 def result_of(measures: list[Measure]) -> Result:

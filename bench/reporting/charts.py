@@ -1,4 +1,4 @@
-"""The charts of the results: Flotta versus etcd, and latency over load."""
+"""The chart of the results: Flotta versus etcd."""
 
 from __future__ import annotations
 
@@ -7,21 +7,18 @@ from pathlib import Path
 from bench.clients.everyday import ROWS
 from bench.harness.stats import spread
 from bench.reporting.records import Result
-from bench.reporting.svg import Bars, Lines, chart
+from bench.reporting.svg import Bars, chart
 from bench.reporting.tables import by_cell
 
 CHART = "performance.svg"
 SYSTEMS = {"flotta": "Flotta (3 nodes, 3 coordinators, 1 gateway)", "etcd": "etcd (3 members)"}
 OPERATIONS = {"read": "get", "put": "put", "swap": "swap", "transact": "transaction", "scan": "scan"}
-LATENCY_FLOOR_MS = 0.01
 
 
 def draw(result: Result, folder: Path) -> Path | None:
     """Write the chart of a part, if it has one."""
     if result.part == "everyday":
         return _write(folder / CHART, everyday_chart(result))
-    if result.part == "saturation":
-        return _write(folder / "saturation.svg", saturation_chart(result))
     return None
 
 
@@ -37,19 +34,6 @@ def everyday_chart(result: Result) -> str:
         panels.append(Bars(title, labels, series))
     note = f"median of the rounds, whiskers: min and max; {result.machine['cores']} cores; {result.when[:10]}"
     return chart("Operations per second of one Python program", note, panels)
-
-
-def saturation_chart(result: Result) -> str:
-    panels = []
-    for operation, label in (("put", "Put"), ("get", "STRONG Get")):
-        series = {}
-        for name, system in SYSTEMS.items():
-            rows = [each for each in result.measures if each.system == name and each.cell.startswith(f"{operation} ")]
-            opened = [each for each in rows if each.cell.endswith("/s") and each.p99_ms > 0]
-            series[system] = [(each.rate, max(each.p99_ms, LATENCY_FLOOR_MS)) for each in opened]
-        panels.append(Lines(f"{label}: p99 in ms over answered calls per second", "ops/s", series))
-    note = f"calls begin at a fixed rate, 10 % to 125 % of the closed-loop rate with 200 clients; {result.when[:10]}"
-    return chart("Latency under load", note, panels)
 
 
 def _write(path: Path, text: str) -> Path:

@@ -15,8 +15,6 @@ from bench.reporting.records import Run
 
 PEERS = {
     "postgres": ("PostgreSQL", "asyncpg"),
-    "blocking": ("PostgreSQL", "psycopg"),
-    "one-machine": ("PostgreSQL", "psycopg"),
     "conduit": ("PostgreSQL", "asyncpg", "FastAPI", "uvicorn"),
     "everyday": ("etcd", "grpcio"),
     "queue": ("Redis", "Celery"),

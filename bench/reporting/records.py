@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -18,7 +18,6 @@ from bench.harness.machine import describe
 from bench.harness.stats import Measure, Spread
 
 RESULTS = ROOT / "bench" / "results"
-EARLIER_NAMES = {"looks": "deletions", "coordination": "locks"}  # of parts, in earlier releases
 QUICK = "quick"  # a run with settings other than the part's own, which is no record
 
 
@@ -108,14 +107,9 @@ def load(path: Path) -> Result:
 
 
 def load_all(folder: Path = RESULTS) -> dict[str, Result]:
-    """The newest complete run of each part, by the part's present name."""
-    found: dict[str, Result] = {}
-    for result in sorted(
-        (load(path) for path in folder.glob("*.json") if path.stem != QUICK), key=lambda one: one.when
-    ):
-        part = EARLIER_NAMES.get(result.part, result.part)
-        found[part] = replace(result, part=part)
-    return dict(sorted(found.items()))
+    """The newest complete run of each part."""
+    results = (load(path) for path in sorted(folder.glob("*.json")) if path.stem != QUICK)
+    return {result.part: result for result in results}
 
 
 def once(value: float) -> Spread:

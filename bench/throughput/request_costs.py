@@ -1,7 +1,6 @@
 """The requests of real clients versus plain ones: the rate, and the CPU time of the gateway and the storage nodes.
 
-The part `requests` has the small writes, and `other-requests` has gets, traces and tokens. All keys are in one shard,
-because a namespace of Primatomic's clients has one. A second cluster, in the same rounds, checks tokens.
+All requests are small writes. All keys are in one shard, because a namespace of Primatomic's clients has one.
 """
 
 from __future__ import annotations
@@ -20,10 +19,9 @@ from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceStub
 from bench.harness.generators import NAMESPACE, REGATTA_TABLE
 from bench.harness.rounds import Bench, Cell, Plan
 from bench.harness.stats import Measure, Spread, ratios
-from bench.harness.systems import WITH_TOKEN, Flotta, Target, flotta
+from bench.harness.systems import Flotta, Target, flotta
 from bench.reporting.records import Result, Table
 from bench.reporting.tables import by_cell, failures, quietness
-from bench.throughput.regatta import AsArmada
 
 CLIENTS, CONNECTIONS = 50, 8
 CALLS_PER_S, SMOKE_CALLS = 2_000, 64
@@ -44,21 +42,28 @@ WRITES: list[Request] = [
     ("Armada", "Put", "armada", "put", ""),
     ("Primatomic", "PutKey", "primatomic", "put", ""),
 ]
-OTHERS: list[Request] = [
-    WRITES[0],
-    ("KvDB", "put with id, tenant, principal and trace", PLAIN, "put", "KvDB traced"),
-    ("any client", "put with a token", WITH_TOKEN, "put", ""),
-    ("any client", "plain get", PLAIN, "get", ""),
-    ("KvDB", "get with id, tenant and principal", PLAIN, "get", "KvDB"),
-    ("KvDB", "get with id, tenant, principal and trace", PLAIN, "get", "KvDB traced"),
-    ("KvDB", "k6 get with READ_YOUR_WRITES", PLAIN, "get", "KvDB k6"),
-    ("SDK", "get in a session", PLAIN, "get", "SDK session"),
-    ("SDK", "get, EVENTUAL", PLAIN, "get", "SDK EVENTUAL"),
-    ("SDK", "get with head_only", PLAIN, "get", "SDK head_only"),
-    ("any client", "get with a token", WITH_TOKEN, "get", ""),
-    ("Armada", "Range of one key", "armada", "get", ""),
-    ("Primatomic", "GetKey", "primatomic", "get", ""),
-]
+
+
+class AsArmada(Target):
+    """A Flotta cluster, used by clients of Armada."""
+
+    name = "regatta"
+
+    def __init__(self, cluster: Flotta) -> None:
+        super().__init__(cluster.pids)
+        self._cluster = cluster
+
+    @property
+    def address(self) -> str:
+        return self._cluster.address
+
+    def answered(self, operation: str) -> int:
+        return self._cluster.answered(operation)
+
+    def read(self, keys: list[bytes]) -> list[bytes | None]:
+        with Client(self.address) as client:
+            found = [client.table(REGATTA_TABLE).get(key) for key in keys]
+        return [entry.value if entry is not None else None for entry in found]
 
 
 class AsPrimatomic(Target):
@@ -87,15 +92,7 @@ class AsPrimatomic(Target):
             return [get(one, timeout=TIMEOUT_S).value for one in wanted]
 
 
-def writes(given: Namespace, folder: Path) -> Result:
-    return _run("requests", WRITES, given, folder)
-
-
-def others(given: Namespace, folder: Path) -> Result:
-    return _run("other-requests", OTHERS, given, folder)
-
-
-def _run(part: str, requests: Sequence[Request], given: Namespace, folder: Path) -> Result:
+def run(given: Namespace, folder: Path) -> Result:
     rounds, calls = (1, SMOKE_CALLS) if given.smoke else (given.rounds, given.calls or int(CALLS_PER_S * given.seconds))
     options = {"shards": 1, "coordinators": given.coordinators, "transport": given.transport}
     with contextlib.ExitStack() as stack:
@@ -110,17 +107,11 @@ def _run(part: str, requests: Sequence[Request], given: Namespace, folder: Path)
             "primatomic": AsPrimatomic(cluster),
         }
         cluster.pause()
-        if any(system == WITH_TOKEN for _, _, system, _, _ in requests):
-            closed = stack.enter_context(flotta(folder / "closed", **options))
-            closed.require_tokens()
-            closed.pause()
-            targets[WITH_TOKEN] = closed
         cells = {
-            name: (target, [cell_of(*one[3:]) for one in requests if one[2] == name])
-            for name, target in targets.items()
+            name: (target, [cell_of(*one[3:]) for one in WRITES if one[2] == name]) for name, target in targets.items()
         }
         measures = Bench(folder, Plan(rounds, given.seconds, calls)).run(cells)
-    return Result(part, [cost_table(requests, measures)], {}, measures, failures(measures))
+    return Result("requests", [cost_table(WRITES, measures)], {}, measures, failures(measures))
 
 
 def cell_of(operation: str, shape: str) -> Cell:
@@ -128,10 +119,10 @@ def cell_of(operation: str, shape: str) -> Cell:
 
 
 def cost_table(requests: Sequence[Request], measures: Sequence[Measure]) -> Table:
-    """A row for each request, compared with the plain get or put of the same round."""
+    """A row for each request, compared with the plain put of the same round."""
     cells, rows = by_cell(measures), []
     for client, label, system, operation, shape in requests:
-        plain = cells[cell_of("get" if operation == "get" else "put", "").name][PLAIN]
+        plain = cells[cell_of("put", "").name][PLAIN]
         found = cells[cell_of(operation, shape).name][system]
         rate, cpu = ratios(found, plain, "rate"), ratios(found, plain, "serving_cpu_us")
         rows.append(

@@ -1,7 +1,7 @@
 """Conduit goes through the recipes of docs/explanation/changing-models.md under load, with two versions serving in each
 deployment.
 
-This is a campaign for `make models-test`. Each version is the example with the edits of all versions up to it.
+This is a campaign for `make nightly`. Each version is the example with the edits of all versions up to it.
 """
 
 import asyncio

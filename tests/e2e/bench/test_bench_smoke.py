@@ -13,18 +13,12 @@ from pathlib import Path
 import pytest
 
 from bench import ROOT
-from bench.clients import everyday, locks, sdk, watches
+from bench.clients import everyday, sdk
 from bench.cluster import idle_machine
-from bench.embedded.comparison import killed_and_started
-from bench.embedded.systems import one_node, sqlite
-from bench.harness.generators import Work, shuffled_keys
-from bench.harness.programs import Program, running
-from bench.postgres import run as postgres
+from bench.harness.programs import Program
 from bench.reporting.goals import GOALS
 from bench.reporting.records import load
-from bench.request_path.links import TRANSPORTS, measure
 from tests.harness.cluster import process_cluster
-from tests.harness.cluster.dev_process import dev
 from tests.harness.processes import process_pool
 
 
@@ -46,29 +40,12 @@ def run(command: str, *words: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_links_and_streams_deliver_every_benchmark_frame_and_reply() -> None:
-    for transport in TRANSPORTS:
-        way = measure(transport, requests=4, window=3, seconds=0.2)
-        assert way.frames_per_s > 0 and way.p50_us > 0, transport
-
-
-@pytest.mark.parametrize("module", [everyday.PROGRAMS, locks.PROGRAMS, sdk.PROGRAMS, watches.PROGRAMS])
+@pytest.mark.parametrize("module", [everyday.PROGRAMS, sdk.PROGRAMS])
 def test_client_programs_start_and_compile_the_messages_of_etcd(tmp_path: Path, module: str) -> None:
     with contextlib.ExitStack() as stack:
         program = Program(tmp_path / "log", module, "etcd", {}, {})
         stack.callback(program.kill)
         assert program.answer() == "ready"
-
-
-def test_blocking_program_runs_each_of_its_workloads(tmp_path: Path) -> None:
-    with dev(tmp_path) as server, contextlib.ExitStack() as stack:
-        assert server.announced()
-        program = Program(tmp_path / "program.log", postgres.BLOCKING_PROGRAMS, "flotta", {}, {})
-        stack.callback(program.kill)
-        assert program.answer() == "ready"
-        program.ask("connect", address=server.endpoints()["gateway"])
-        for cell in postgres.BLOCKING_CELLS.values():
-            assert program.ask(cell.operation, load=0, calls=3, in_flight=1, value="")["succeeded"] == 3
 
 
 @pytest.mark.system
@@ -92,16 +69,3 @@ def test_idle_machine_is_measured_for_each_system(tmp_path: Path) -> None:
     processes = {row[0]: row[-1] for row in result.tables[0].rows}
     assert processes == {"flotta dev": "1", "flotta server": "5", "etcd": "1"}
     assert {goal.fact for goal in GOALS if goal.fact.startswith("idle flotta")} <= result.facts.keys()
-
-
-def test_embedded_programs_keep_their_writes_after_a_kill(tmp_path: Path) -> None:
-    keys = shuffled_keys(200, seed=1)
-    with running(one_node(tmp_path / "ours")) as flotta, running(sqlite(tmp_path / "sqlite")) as sqlite_run:
-        for target in (flotta, sqlite_run):
-            target.resume()
-            assert target.load(Work("put", keys, b"value", 300, 8, 1)).succeeded == target.answered("put") == 300
-        for batch in (1, 100):
-            assert flotta.load(Work("get", keys, b"", 400, 1, 1, batch=batch)).succeeded == 400
-        rows = dict(killed_and_started(flotta, tmp_path / "acknowledged", after_s=0).rows)
-    assert rows["found"] == rows["acknowledged commands"]
-    assert int(rows["found"].replace(",", "")) > 300

@@ -1,7 +1,7 @@
 """The commands of docs/how-to/install/install.md install Flotta without a checkout, from a git URL and from a folder of
 packages. Each uses a new environment.
 
-With COMPILE=1 (`make installing`, which takes minutes) the commands run exactly as written. Otherwise the native module
+With COMPILE=1 (which takes minutes) the commands run exactly as written. Otherwise the native module
 is the one that `make build` has compiled, the embedded database comes with the server parts, only the installation from
 packages starts a server, and the folder of packages is left to the compose test, whose image is installed from one.
 INTO names the target Python; by default it is the one that runs this.

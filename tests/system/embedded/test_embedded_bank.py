@@ -1,7 +1,7 @@
 """A bank on an embedded database with three processes that are killed, paused and cut off: no transfer is lost, done
 twice or seen half done.
 
-Each fault happens once. `make bank-embedded MINUTES=5` repeats them under a full load.
+Each fault happens once. BANK_SECONDS=300 repeats them under a full load.
 """
 
 from __future__ import annotations

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -41,20 +40,3 @@ def test_an_unknown_command_is_refused(capsys: pytest.CaptureFixture[str]) -> No
     assert exited.value.code == 2
     error = capsys.readouterr().err
     assert "invalid choice: 'sock'" in error and "soak" in error
-
-
-@pytest.mark.parametrize("name", ["rocksdb-wal", "shard-families"])
-def test_a_command_deletes_only_its_own_files_in_the_given_directory(
-    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    written: list[Path] = []
-
-    def measure(path: str | Path, *options: object) -> None:
-        written.append(Path(path) / "rows")
-        written[0].mkdir(parents=True)
-
-    monkeypatch.setattr(f"{COMMANDS[name].module}.measure", measure)
-    (tmp_path / "notes.txt").touch()
-    assert main([name, str(tmp_path)]) == 0
-    assert written[0].is_relative_to(tmp_path.resolve())
-    assert [path.name for path in tmp_path.iterdir()] == ["notes.txt"]

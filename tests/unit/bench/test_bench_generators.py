@@ -67,9 +67,7 @@ def test_encoded_requests_are_parsed_by_a_gateway(size: int):
     ("system", "operation", "message"),
     [
         ("regatta", "put", regatta_pb2.PutRequest),
-        ("regatta", "get", regatta_pb2.RangeRequest),
         ("primatomic", "put", primatomic_pb2.PutKeyRequest),
-        ("primatomic", "get", primatomic_pb2.GetKeyRequest),
     ],
 )
 def test_json_and_protobuf_encodings_agree(system: str, operation: str, message: Any):

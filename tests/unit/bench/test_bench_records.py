@@ -1,12 +1,11 @@
 """Records, tables and goals of the benchmark."""
 
-import json
-from dataclasses import asdict, replace
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from bench.harness.shard_writers import first_after_s, longest_silence_s
+from bench.harness.shard_writers import longest_silence_s
 from bench.harness.stats import Measure, Spread
 from bench.reporting.goals import GOALS, Goal, goal_table
 from bench.reporting.records import QUICK, Result, Table, load, load_all, merged_facts, once, save
@@ -52,15 +51,6 @@ def test_result_round_trips_through_its_file(tmp_path: Path):
     assert load(tmp_path / "core.json") == saved
     save(replace(result, part=QUICK), tmp_path)
     assert load_all(tmp_path) == {"core": saved}
-
-
-def test_the_earlier_names_of_parts_still_work(tmp_path: Path):
-    assert arguments(["--parts", "looks,core,coordination"]).parts == "deletions,core,locks"
-    saved = save(Result("looks", [TABLE], {}), tmp_path)
-    assert load_all(tmp_path) == {"deletions": replace(saved, part="deletions")}
-    newer = replace(saved, part="deletions", when="9999")
-    (tmp_path / "deletions.json").write_text(json.dumps(asdict(newer)))
-    assert load_all(tmp_path) == {"deletions": newer}
 
 
 def test_newer_duplicate_fact_wins():
@@ -142,4 +132,3 @@ def test_silence_is_the_longest_time_without_an_acknowledgement():
     assert longest_silence_s(acks, since=1.1, until=2.1) == pytest.approx(0.7)
     assert longest_silence_s(acks, since=1.95, until=4.0) == pytest.approx(2.0)
     assert longest_silence_s([], since=1.0, until=4.0) == 3.0
-    assert first_after_s(acks, 1.2) == pytest.approx(0.7)

@@ -18,11 +18,10 @@ from bench.harness.generators import Work
 from bench.harness.shapes import SHAPES, prepared
 from bench.harness.stats import Measure
 from bench.harness.systems import Target
-from bench.throughput.request_costs import OTHERS, PLAIN, WRITES, cell_of, cost_table
+from bench.throughput.request_costs import PLAIN, WRITES, cell_of, cost_table
 
 KEYS = [b"bench-a", b"bench-b", b"bench-c"]
-MESSAGES: dict[str, Any] = {"put": pb.PutRequest, "get": pb.GetRequest, "delete": pb.DeleteRequest}
-REQUESTS = [*WRITES, *OTHERS[1:]]
+MESSAGES: dict[str, Any] = {"put": pb.PutRequest, "delete": pb.DeleteRequest}
 
 
 class Gateway(KvServicer):
@@ -107,7 +106,7 @@ def test_calls_share_keys_unless_they_depend_on_them(target: Target) -> None:
 def test_each_put_has_a_fresh_request_id(target: Target) -> None:
     puts = [put for operation, shape in SHAPES if operation == "put" for put in requests(target, "put", shape)]
     ids = [put.ctx.request_id for put in puts if put.ctx.request_id]
-    assert len(set(ids)) == len(puts) - len(requests(target, "put", "no id"))
+    assert len(set(ids)) == len(puts)
 
 
 def test_conditions_hold_when_the_request_arrives(target: Target, gateway: Gateway) -> None:
@@ -120,8 +119,6 @@ def test_conditions_hold_when_the_request_arrives(target: Target, gateway: Gatew
     assert all(request.options.if_not_exists for request in requests(target, "put", "SDK if_absent"))
     assert gateway.deleted == KEYS
     assert [request.key for request in requests(target, "delete", "SDK")] == gateway.written == KEYS
-    options = requests(target, "get", "SDK session")[0].options
-    assert (options.session_revision, options.session_shard_count, options.read_mode) == (900, 8, pb.READ_YOUR_WRITES)
 
 
 def test_keys_that_cannot_be_prepared_end_the_run(target: Target, gateway: Gateway) -> None:
@@ -137,17 +134,13 @@ def test_each_request_is_compared_with_the_plain_one() -> None:
         replace(
             plain, system=system, cell=cell_of(operation, shape).name, cpu_us=dear if shape == "KvDB" else plain.cpu_us
         )
-        for _, _, system, operation, shape in REQUESTS
+        for _, _, system, operation, shape in WRITES
     ]
-    rows = cost_table(REQUESTS, measures).rows
-    assert len({tuple(row[:2]) for row in rows}) == len(REQUESTS)
+    rows = cost_table(WRITES, measures).rows
+    assert len({tuple(row[:2]) for row in rows}) == len(WRITES)
     verdicts = {
-        (operation, shape, system): row[-1]
-        for (_, _, system, operation, shape), row in zip(REQUESTS, rows, strict=True)
+        (operation, shape, system): row[-1] for (_, _, system, operation, shape), row in zip(WRITES, rows, strict=True)
     }
-    assert verdicts.pop(("put", "", PLAIN)) == verdicts.pop(("get", "", PLAIN)) == ""
-    assert {key for key, verdict in verdicts.items() if verdict == "NOT MET"} == {
-        ("put", "KvDB", PLAIN),
-        ("get", "KvDB", PLAIN),
-    }
+    assert verdicts.pop(("put", "", PLAIN)) == ""
+    assert {key for key, verdict in verdicts.items() if verdict == "NOT MET"} == {("put", "KvDB", PLAIN)}
     assert rows[1][-2] == "1.52 (1.52–1.52)"

@@ -1,15 +1,12 @@
-"""The benchmark's charts, the parsers of its profiles, and the growth in a soak."""
+"""The benchmark's charts and the growth in a soak."""
 
 import xml.etree.ElementTree as ElementTree
 
 import pytest
 
-from bench.harness.stats import Measure, Spread
-from bench.reporting.charts import saturation_chart
-from bench.reporting.records import Result, once
-from bench.reporting.svg import Bars, Lines, chart, nice_ceiling
-from bench.request_path.links import Clock
-from bench.request_path.profiles import parse_perf, parse_stacks
+from bench.harness.stats import Spread
+from bench.reporting.records import once
+from bench.reporting.svg import Bars, chart, nice_ceiling
 from bench.soak.growth import Growth, growth_table, growths
 
 SVG = "{http://www.w3.org/2000/svg}"
@@ -23,10 +20,6 @@ def bars_of(svg: str, colour: str) -> list[float]:
     """Heights of the bars, without the square in the legend."""
     bars = [shape for shape in ElementTree.fromstring(svg).iter(f"{SVG}rect") if shape.get("fill") == colour]
     return [float(growth.get("height", "0")) for growth in bars[1:]]
-
-
-def measure(system: str, cell: str, rate: float, number: int = 0) -> Measure:
-    return Measure(system, cell, number, 1000, 0, rate, 1.0, 2.0, 3.0, {"a": 10.0}, 5.0, 0.0, 0.0)
 
 
 @pytest.mark.parametrize(
@@ -44,32 +37,6 @@ def test_bars_scale_with_values_and_skip_missing_ones():
     assert etcd_bars[1] / flotta_bars[0] == pytest.approx(2.0)
     assert flotta_bars[0] / etcd_bars[0] == pytest.approx(2.0)
     assert {"Title <x>", "note", "ops", "a", "b", "one", "two"} <= set(texts(svg))
-
-
-def test_lines_use_a_logarithmic_axis():
-    svg = chart("t", "n", [Lines("p99", "ops/s", {"one": [(0, 1.0), (50, 10.0), (100, 100.0)]})])
-    line = next(ElementTree.fromstring(svg).iter(f"{SVG}polyline"))
-    heights = [float(point.split(",")[1]) for point in line.get("points", "").split()]
-    assert heights[0] - heights[1] == pytest.approx(heights[1] - heights[2])
-
-
-def test_charts_use_the_measured_results():
-    measures = [measure(s, c, r) for s, r in (("flotta", 10.0), ("etcd", 20.0)) for c in ("put c=1 conn=1", "put 40/s")]
-    result = Result("core", [], {}, measures, when="2026-11-21T00:00:00", machine={"cores": 2})
-    assert saturation_chart(result).count("<circle") == 2
-
-
-def test_perf_reports_become_rows():
-    text = "    22.70%|[kernel.kallsyms]|[k] finish_task_switch\n     1.04%|libc.so.6|[.] _int_free\n\n# x\n"
-    rows = [["22.7 %", "[kernel.kallsyms]", "finish_task_switch"], ["1.0 %", "libc.so.6", "_int_free"]]
-    assert parse_perf(text, 10) == rows
-    assert parse_perf(text, 1) == rows[:1]
-
-
-def test_stacks_are_ranked_by_own_time_and_recursion_counts_once():
-    text = "process 1:x;run (/a/b/c.py:1);work (/a/b/d.py:2) 30\nrun (/a/b/c.py:9);run (/a/b/c.py:7) 10\n"
-    rows = [["75.0%", "75.0%", "work (b/d.py)"], ["25.0%", "100.0%", "run (b/c.py)"]]
-    assert parse_stacks(text, 10) == rows
 
 
 def test_growth_is_judged_after_the_warm_up():
@@ -96,30 +63,3 @@ def test_growth_is_judged_after_the_warm_up():
 )
 def test_soak_growth_limits_apply(figure: str, first: float, last: float, too_much: bool):
     assert Growth("p", figure, first, last, 0.0).too_much is too_much
-
-
-@pytest.mark.parametrize("last", ["answer", "next frame"])
-def test_link_run_may_end_between_a_reply_and_the_next_frame(last: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The benchmark must end then too, though no further answer will come."""
-    now = 100.0
-    monkeypatch.setattr("bench.request_path.links.time.perf_counter", lambda: now)
-    clock = Clock(1, 2.0)
-    assert clock.sends() and not clock.done.is_set()
-    if last == "answer":
-        now = 103.0
-    clock.answered()
-    now = 103.0
-    assert clock.done.is_set() == (last == "answer")
-    assert not clock.sends() and clock.done.is_set()
-
-
-def test_link_run_waits_for_a_frame_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
-    now = 100.0
-    monkeypatch.setattr("bench.request_path.links.time.perf_counter", lambda: now)
-    clock = Clock(2, 2.0)
-    assert clock.sends() and clock.sends()
-    now = 103.0
-    clock.answered()
-    assert not clock.sends() and not clock.done.is_set()
-    clock.answered()
-    assert clock.done.is_set() and len(clock.trips_us) == 2

@@ -56,12 +56,9 @@ def test_tools_are_checked_before_building(target, first):
         ("sim", "--world shards"),
         ("sim WORLD=commits SEEDS=200 PLANTED=0", "--seeds 200 --world commits"),
         ("sim WORLD=sdk SEED=0 PLANTED=1", "--seed 0 --world sdk --planted"),
-        ("sim-cluster SEED=4", "--seed 4 --world cluster"),
-        ("sim-planted", "--world shards --planted"),
-        ("sim-split-planted", "--world split --planted"),
     ],
 )
-def test_sim_and_its_deprecated_targets_select_the_world(command, options, monkeypatch):
+def test_sim_selects_the_world(command, options, monkeypatch):
     monkeypatch.delenv("SIM_BASE", raising=False)
     recipe = make(ROOT, "--dry-run", *command.split()).stdout.partition("tests/simulation/run.py")[2]
     assert shlex.split(recipe) == options.split()

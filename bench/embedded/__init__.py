@@ -1,1 +1,0 @@
-"""The embedded database, compared with PySyncObj, etcd and SQLite."""

@@ -1,1 +1,0 @@
-"""Benchmarks on hosts in network namespaces."""

@@ -1,1 +1,0 @@
-"""Where the CPU time of a request goes."""

@@ -1,1 +1,0 @@
-"""Replicas and their RocksDB engine in one process, without a cluster."""
