@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Any
 
 from flotta import AsyncClient, Client, PermissionDeniedError
+from tenacity import RetryError, Retrying, retry_if_exception_type, stop_after_delay, wait_fixed
 
 from bench import ROOT
 from bench.harness.machine import alive, cpu_s, wait_for_port
@@ -128,14 +129,11 @@ class Flotta(Target):
     def wait_ready(self, name: str, seconds: float) -> None:
         """Wait until a process is ready to serve. A node has caught up by then."""
         url = self.metrics_url(name).replace("/metrics", "/readyz")
-        deadline = time.monotonic() + seconds
-        while time.monotonic() < deadline:
-            try:
-                with urllib.request.urlopen(url, timeout=2):
-                    return
-            except OSError:
-                time.sleep(0.1)
-        raise SystemExit(f"error: {name} is not ready after {seconds:.0f} s")
+        retry = Retrying(retry=retry_if_exception_type(OSError), stop=stop_after_delay(seconds), wait=wait_fixed(0.1))
+        try:
+            retry(urllib.request.urlopen, url, timeout=2).close()
+        except RetryError:
+            raise SystemExit(f"error: {name} is not ready after {seconds:.0f} s") from None
 
     def answered(self, operation: str) -> int:
         """For transactions and calls the number of keys, two for each."""

@@ -23,13 +23,14 @@ from pathlib import Path
 from typing import Any
 
 from flotta.command_line.admin_api import AdminApi
-from flotta.command_line.new_cluster import ADMIN_SCOPES, check_nodes, grant_first, led_shards, repeat, revoke_anonymous
+from flotta.command_line.new_cluster import ADMIN_SCOPES, check_nodes, grant_first, led_shards, revoke_anonymous
 from flotta.errors import FlottaError, InvalidArgumentError, NotFoundError
 from flotta_runtime import path_checks
 from flotta_runtime.config.flag_actions import StoreOnce
 from flotta_runtime.config.texts import read_text, secret_in, trimmed
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.tls.tls_files import TlsFiles
+from tenacity import Retrying, retry_if_exception, stop_after_delay, wait_fixed
 
 CALL_TIMEOUT_MS = 10_000
 PAUSE_S = 0.1
@@ -55,29 +56,34 @@ def bootstrap(
     A new cluster gets the first credentials that have one of the `tokens`. With `is_closed`, `anonymous` loses its
     permissions.
     """
-    retry = partial(repeat, timeout_s=timeout_s, pause_s=PAUSE_S, is_transient=may_succeed_later)
+    retry = Retrying(
+        retry=retry_if_exception(may_succeed_later),
+        stop=stop_after_delay(timeout_s),
+        wait=wait_fixed(PAUSE_S),
+        reraise=True,
+    )
     list_of = partial(api.get, "admin")
     named = {} if isinstance(nodes, int) else nodes
-    if existing := retry(partial(list_of, "shards")):
-        known = {node["node_id"]: node["address"] for node in retry(partial(list_of, "nodes"))}
+    if existing := retry(list_of, "shards"):
+        known = {node["node_id"]: node["address"] for node in retry(list_of, "nodes")}
         for line in differences(existing, known, named, shards, replication_factor):
             say(f"{line}: not changed")
-        retry(partial(led_shards, list_of))
+        retry(led_shards, list_of)
         say(f"the cluster already has its {len(existing)} shards: each has a leader")
         return
     for node_id, address in named.items():
-        retry(partial(api.post, "admin", "nodes", body={"node_id": node_id, "address": address, "zone": zone}))
+        retry(api.post, "admin", "nodes", body={"node_id": node_id, "address": address, "zone": zone})
         say(f"{node_id} registered at {address}")
-    retry(partial(check_nodes, list_of, nodes))
+    retry(check_nodes, list_of, nodes)
     post = partial(api.post, "admin")
     for name, token in (tokens or {}).items():
-        retry(partial(post, "credentials", body={"name": name, "token_sha256": digest_of(token)}))
-        retry(partial(grant_first, post, name))
+        retry(post, "credentials", body={"name": name, "token_sha256": digest_of(token)})
+        retry(grant_first, post, name)
     if is_closed:
-        retry(partial(revoke_anonymous, post))
+        retry(revoke_anonymous, post)
     sizes = {"num_shards": shards, "replication_factor": replication_factor}
-    retry(partial(api.post, "admin", "config", "shard-init", body=sizes))
-    retry(partial(led_shards, list_of))
+    retry(api.post, "admin", "config", "shard-init", body=sizes)
+    retry(led_shards, list_of)
     say(f"{shards} shards with {replication_factor} replicas were created: each has a leader")
 
 

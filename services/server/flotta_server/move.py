@@ -26,6 +26,7 @@ from flotta_runtime.config.addresses import join_address
 from flotta_runtime.errors import StartupError
 from flotta_runtime.launch.processes import start_service
 from flotta_runtime.threads import to_thread
+from tenacity import retry, retry_if_exception_type, wait_fixed
 
 from flotta_server import local_checks
 from flotta_server.cluster_client import ClusterClient
@@ -135,14 +136,14 @@ async def _recorded_machines(
             process.kill()
 
 
+@retry(retry=retry_if_exception_type(ServiceError), wait=wait_fixed(0.2))
 async def _list_machines(cluster: ClusterClient, process: subprocess.Popen[bytes]) -> Sequence[machines_pb2.Machine]:
-    while True:
-        try:
-            return (await cluster.machines()).machines
-        except ServiceError as error:
-            if process.poll() is not None:
-                raise StartupError("--moved: the coordinator does not start on this copy: see its error") from error
-        await asyncio.sleep(0.2)
+    try:
+        return (await cluster.machines()).machines
+    except ServiceError as error:
+        if process.poll() is not None:
+            raise StartupError("--moved: the coordinator does not start on this copy: see its error") from error
+        raise
 
 
 def _client(staging: DataDirectory, machine: Machine, keyring: Keyring) -> aclosing[ClusterClient]:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from pathlib import Path
@@ -25,6 +24,7 @@ from flotta_cluster.server_names import coordinator_id_of, node_id_of
 from flotta_runtime import path_checks
 from flotta_runtime.errors import StartupError
 from flotta_runtime.security.loopback import host_of
+from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, stop_after_delay, wait_fixed
 
 from flotta_server import keyrings
 from flotta_server.cluster_client import ClusterClient
@@ -175,15 +175,25 @@ class Rotation:
 
 
 async def _wait_for(check: Callable[[], Awaitable[None]], timeout_s: float) -> None:
-    deadline_s = time.monotonic() + timeout_s
+    transient = (NotYet, FlottaError, ServiceError)
     shown = ""
-    while True:
-        try:
-            return await check()
-        except (NotYet, FlottaError, ServiceError) as error:
-            if time.monotonic() > deadline_s:
-                raise StartupError(f"gave up after {timeout_s:g} s, and the step can be repeated: {error}") from error
-            if str(error) != shown:
-                shown = str(error)
-                print(f"waiting: {shown}", file=sys.stderr)
-        await asyncio.sleep(POLL_S)
+
+    def show_reason(state: RetryCallState) -> None:
+        nonlocal shown
+        reason = str(state.outcome and state.outcome.exception())
+        if reason != shown:
+            shown = reason
+            print(f"waiting: {reason}", file=sys.stderr)
+
+    try:
+        async for attempt in AsyncRetrying(
+            retry=retry_if_exception_type(transient),
+            stop=stop_after_delay(timeout_s),
+            wait=wait_fixed(POLL_S),
+            before_sleep=show_reason,
+            reraise=True,
+        ):
+            with attempt:
+                await check()
+    except transient as error:
+        raise StartupError(f"gave up after {timeout_s:g} s, and the step can be repeated: {error}") from error

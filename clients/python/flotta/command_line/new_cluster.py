@@ -1,20 +1,17 @@
-"""The steps that set up a new cluster over the admin API, and the loop that repeats them.
+"""The steps that set up a new cluster over the admin API.
 
 `flotta init` and `flotta_admin.bootstrap` share them. `flotta_cluster.tables.first_shards` decides when a step is done.
 """
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Collection
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from flotta_cluster.permissions import ANONYMOUS
 from flotta_cluster.tables.first_shards import awaited_leaders, awaited_nodes, leaders_of, live_nodes
 
-from flotta.errors import FlottaError, UnavailableError
-
-T = TypeVar("T")
+from flotta.errors import UnavailableError
 
 ListOf = Callable[[str], list[Any]]
 """Returns the admin API's list of `nodes` or of `shards`."""
@@ -55,17 +52,3 @@ def revoke_anonymous(post: Post) -> None:
     """The tables come first, so that an interruption leaves no data open."""
     for scope in ("tables", "cluster"):
         post("credentials", ANONYMOUS, "grants", body={"scope": scope, "right": "none"})
-
-
-def repeat(
-    step: Callable[[], T], *, timeout_s: float, pause_s: float, is_transient: Callable[[FlottaError], bool]
-) -> T:
-    """Repeat `step` until it succeeds. Raises its last error when the time is up, and at once one that is permanent."""
-    until_s = time.monotonic() + timeout_s
-    while True:
-        try:
-            return step()
-        except FlottaError as error:
-            if not is_transient(error) or time.monotonic() >= until_s:
-                raise
-        time.sleep(pause_s)

@@ -19,6 +19,7 @@ from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.tables.first_shards import awaited_leaders
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
+from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
 
 from flotta_runtime.errors import StartupError
 from flotta_runtime.rpc.server import Channel
@@ -92,16 +93,23 @@ async def bootstrap(
 
 async def _until(step: Callable[[], Awaitable[T]], deadline_s: float) -> T:
     """Repeat `step` until it succeeds. A coordinator may refuse a request until it leads or has heard from the node."""
-    while True:
+
+    @retry(
+        retry=retry_if_exception_type(_NotYetError),
+        stop=stop_after_delay(deadline_s - asyncio.get_running_loop().time()),
+        wait=wait_fixed(PAUSE_MS / 1000),
+        reraise=True,
+    )
+    async def attempt() -> T:
         try:
             return await step()
-        except _NotYetError as error:
-            reason = str(error)
         except grpc.aio.AioRpcError as error:
             meant: ServiceError = from_rpc_error(error)
             if meant.grpc_code in ("INVALID_ARGUMENT", "UNAUTHENTICATED"):
                 raise StartupError(f"the coordinator refused to set up the cluster: {meant.message}") from error
-            reason = meant.message
-        if asyncio.get_running_loop().time() > deadline_s:
-            raise StartupError(f"the cluster did not come up in time: {reason}")
-        await asyncio.sleep(PAUSE_MS / 1000)
+            raise _NotYetError(meant.message) from error
+
+    try:
+        return await attempt()
+    except _NotYetError as error:
+        raise StartupError(f"the cluster did not come up in time: {error}") from error

@@ -12,7 +12,6 @@ import asyncio
 import errno
 import os
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -48,6 +47,7 @@ from flotta_runtime import path_checks
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial
+from tenacity import AsyncRetrying, RetryError, retry_if_exception_type, stop_after_attempt, wait_fixed
 
 from flotta_admin.backups.inventory import backup_json
 from flotta_admin.backups.restoring import earlier_coordinators, restored_credentials
@@ -418,8 +418,10 @@ class Copier:
 
 async def _once_listed(read: Callable[..., T]) -> T:
     """Calls `read` in a thread. An archiver may need a round to store the tables of a time that has just passed."""
-    for _ in range(LISTED_TRIES):
-        with suppress(NotYet):
-            return await asyncio.to_thread(read, waits=True)
-        await asyncio.sleep(LISTED_PAUSE_S)
-    return await asyncio.to_thread(read, waits=False)
+    retrying = AsyncRetrying(
+        retry=retry_if_exception_type(NotYet), stop=stop_after_attempt(LISTED_TRIES), wait=wait_fixed(LISTED_PAUSE_S)
+    )
+    try:
+        return await retrying(asyncio.to_thread, read, waits=True)
+    except RetryError:
+        return await asyncio.to_thread(read, waits=False)

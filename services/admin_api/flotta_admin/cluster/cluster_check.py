@@ -19,6 +19,7 @@ from flotta_cluster.health.replica_comparison import difference_between
 from flotta_cluster.tables.table_records import tables_of
 from flotta_proto.flotta import storage_pb2
 from flotta_proto.kvdb import coordinator_pb2
+from tenacity import RetryError, TryAgain, retry, retry_if_exception_type, stop_after_attempt, wait_fixed
 
 from flotta_admin.cluster import map_checks
 from flotta_admin.cluster.convert import natural_key
@@ -66,18 +67,23 @@ async def _check_shard(
     """None if the shard's table was dropped meanwhile."""
     text = "this shard is no longer in the map"
     checked = CheckedShard(shard_id=shard_id, table=table, state="SILENT", text=text, replicas=[])
-    for attempt in range(TRIES):
-        if attempt:
-            await asyncio.sleep(PAUSE_S)
+
+    @retry(retry=retry_if_exception_type(TryAgain), stop=stop_after_attempt(TRIES), wait=wait_fixed(PAUSE_S))
+    async def compare() -> CheckedShard | None:
+        nonlocal checked
         state = await coordinators.state(all_tables=True)
         if table_of(shard_id) not in {record.table_id for record in tables_of(state)}:
             return None
-        if shard_id not in state.shards:
-            return checked
-        checked = _judged(shard_id, table, await _digests(state, orders, shard_id))
-        if checked.state in ("AGREE", "DIFFER"):
-            return checked
-    return checked
+        if shard_id in state.shards:
+            checked = _judged(shard_id, table, await _digests(state, orders, shard_id))
+            if checked.state not in ("AGREE", "DIFFER"):
+                raise TryAgain
+        return checked
+
+    try:
+        return await compare()
+    except RetryError:
+        return checked
 
 
 async def _digests(

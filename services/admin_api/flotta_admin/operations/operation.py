@@ -17,6 +17,7 @@ from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_runtime.logging import get_logger
 from flotta_runtime.resource_scope import ResourceScope
+from tenacity import AsyncRetrying, RetryError, retry_if_exception_type, stop_after_attempt, wait_fixed
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
 
@@ -69,19 +70,25 @@ class RunningOperation:
         said = outcome[:OUTCOME_CHARS_MAX]
         left = self.steps - self.done
         request = pb.EndCopyRequest(number=self.number, failed=failed, outcome=said, steps=self.steps, left=left)
-        for _ in range(END_TRIES):
-            try:
-                reply = await self._coordinators.report("EndCopy", request)
-                if reply.success or await self._ended_with(request.outcome):
-                    return
-            except ServiceError as error:
-                self._log.info("could not report the end of an operation", reason=error.message)
-                await asyncio.sleep(REPORT_EVERY_S)
-                continue
-            raise OperationEnded(reply.message)
-        raise Unavailable(
-            "no coordinator leader accepted the end of the operation", ErrorInfo(ErrorReason.NO_COORDINATOR)
+        retrying = AsyncRetrying(
+            retry=retry_if_exception_type(ServiceError),
+            stop=stop_after_attempt(END_TRIES),
+            wait=wait_fixed(REPORT_EVERY_S),
         )
+        try:
+            await retrying(self._report_end, request)
+        except RetryError as error:
+            text = "no coordinator leader accepted the end of the operation"
+            raise Unavailable(text, ErrorInfo(ErrorReason.NO_COORDINATOR)) from error
+
+    async def _report_end(self, request: pb.EndCopyRequest) -> None:
+        try:
+            reply = await self._coordinators.report("EndCopy", request)
+            if not reply.success and not await self._ended_with(request.outcome):
+                raise OperationEnded(reply.message)
+        except ServiceError as error:
+            self._log.info("could not report the end of an operation", reason=error.message)
+            raise
 
     async def fail(self, why: str) -> None:
         """Report a failure, if the coordinators can be reached and the operation has not ended."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -25,7 +26,6 @@ from flotta.command_line.new_cluster import (
     Post,
     grant_first,
     led_shards,
-    repeat,
     revoke_anonymous,
 )
 from flotta.command_line.support import Exit, duration_ms, fail, print_warning
@@ -139,13 +139,10 @@ def _show(service: Service, line: str) -> None:
 
 def _wait_for_leaders(service: Service, until_s: float) -> list[Any]:
     """The shards, once each has a leader on a live node."""
-    try:
-        return repeat(
-            lambda: led_shards(lambda kind: next(answers(service, kind))),
-            timeout_s=until_s - time.monotonic(),
-            pause_s=POLL_S,
-            is_transient=lambda error: isinstance(error, NotReadyError),  # `answers` outlasts short outages
-        )
-    except NotReadyError:
-        hint = "see `flotta status`; run this command again to keep waiting"
-        fail("the shards were created, but some have no leader yet", Exit.UNAVAILABLE, hint)
+    while True:
+        with suppress(NotReadyError):
+            return led_shards(lambda kind: next(answers(service, kind)))
+        if time.monotonic() >= until_s:
+            hint = "see `flotta status`; run this command again to keep waiting"
+            fail("the shards were created, but some have no leader yet", Exit.UNAVAILABLE, hint)
+        time.sleep(POLL_S)

@@ -23,6 +23,7 @@ from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.stores.store import StoreFailed, reason
 from flotta_cluster.error_info import ErrorInfo
 from flotta_cluster.errors import PreconditionFailed
+from tenacity import AsyncRetrying, retry_if_exception_type, stop_after_attempt, wait_fixed
 
 from flotta_admin.backups.restoring.restore import Restore
 from flotta_admin.backups.shard_client import ShardClient
@@ -77,13 +78,17 @@ class RestoreAsOf:
         try:
             await run_to_completion(asyncio.to_thread(self._remove_remains))
             growing = await run_to_completion(asyncio.to_thread(files.begin, path, made=True))
-            for left in reversed(range(TRIES)):
-                making = BackupAsOf(reader, growing, replace(wanted, waits=left > 0))
-                try:
+            retrying = AsyncRetrying(
+                retry=retry_if_exception_type(NotYet),
+                stop=stop_after_attempt(TRIES),
+                wait=wait_fixed(PAUSE_S),
+                reraise=True,
+            )
+            async for attempt in retrying:
+                with attempt:
+                    waits = attempt.retry_state.attempt_number < TRIES  # the last takes what the archive has
+                    making = BackupAsOf(reader, growing, replace(wanted, waits=waits))
                     await in_steps(_reporting_progress(making, operation))
-                    break
-                except NotYet:
-                    await asyncio.sleep(PAUSE_S)
             await run_to_completion(asyncio.to_thread((growing / files.MADE_FILE).write_text, making.lacking, "utf-8"))
             await run_to_completion(asyncio.to_thread(files.complete, path, making.document))
         except PreconditionFailed as error:

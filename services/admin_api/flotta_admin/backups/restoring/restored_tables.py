@@ -27,6 +27,7 @@ from flotta_cluster.tables.table_options import (
 from flotta_cluster.tables.table_records import shards_of
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
+from tenacity import AsyncRetrying, retry_if_exception_type, stop_after_attempt, wait_fixed
 
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.cluster.coordinator import CoordinatorClient
@@ -120,11 +121,11 @@ def _table(target: Target, manifest: Manifest, source_id: str) -> pb.RestoreTabl
 
 async def send_with_retries(send: Callable[[str, Any], Awaitable[object]], method: str, request: Any) -> None:
     """Retry the request until it gets a response. After `TRIES` attempts, raises the last Timeout or Unavailable."""
-    for left in reversed(range(TRIES)):
-        try:
+    async for attempt in AsyncRetrying(
+        retry=retry_if_exception_type((Timeout, Unavailable)),
+        stop=stop_after_attempt(TRIES),
+        wait=wait_fixed(PAUSE_S),
+        reraise=True,
+    ):
+        with attempt:
             await send(method, request)
-            return
-        except (Timeout, Unavailable):
-            if not left:
-                raise
-            await asyncio.sleep(PAUSE_S)

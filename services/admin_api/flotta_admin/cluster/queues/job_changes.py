@@ -15,6 +15,7 @@ from flotta_cluster.errors import PreconditionFailed, ServiceError, Unavailable
 from flotta_cluster.queues.queue_txns import cancel_txn, redrive_txn
 from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
+from tenacity import AsyncRetrying, RetryError, TryAgain, retry_if_exception_type, stop_after_attempt
 
 from flotta_admin.cluster.queues.markers import MarkedJob, MarkerPage, OpenQueue, with_prefix
 
@@ -107,13 +108,16 @@ class BulkChange:
 
 async def redrive_job(queue: OpenQueue, job_id: str) -> bool:
     """Whether the job was dead, and is now ready."""
-    for _ in range(REDRIVE_ATTEMPTS):
-        job = await _find_dead_job(queue, job_id)
-        if job is None:
-            return False
-        if await queue.commit(await _redrive_txn(queue, [job])):
-            return True
-    raise Unavailable(f"Job {job_id} kept changing, so it was not redriven. Try again.")
+    retrying = AsyncRetrying(retry=retry_if_exception_type(TryAgain), stop=stop_after_attempt(REDRIVE_ATTEMPTS))
+    try:
+        async for attempt in retrying:
+            with attempt:
+                job = await _find_dead_job(queue, job_id)
+                if job is not None and not await queue.commit(await _redrive_txn(queue, [job])):
+                    raise TryAgain
+    except RetryError:
+        raise Unavailable(f"Job {job_id} kept changing, so it was not redriven. Try again.") from None
+    return job is not None
 
 
 async def _find_dead_job(queue: OpenQueue, job_id: str) -> MarkedJob | None:
