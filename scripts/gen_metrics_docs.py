@@ -25,9 +25,10 @@ from flotta_gateway.app import start as start_gateway
 from flotta_gateway.settings import GatewaySettings
 from flotta_runtime.logging import configure
 from flotta_runtime.monitoring.metrics import Metrics
-from flotta_runtime.monitoring.tracing import Tracer
+from flotta_runtime.monitoring.spans import Tracer
 from flotta_storage.app import start as start_storage
 from flotta_storage.settings import StorageSettings
+from opentelemetry.sdk.trace.export import SpanExporter
 from pydantic import SecretStr
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
@@ -129,7 +130,7 @@ async def _served() -> Mapping[str, Sequence[Family]]:
             storage = await up(start_storage(StorageSettings(listen=ANY_PORT, **own)))
             gateway = await up(start_gateway(GatewaySettings(listen=ANY_PORT, http_listen=ANY_PORT, **shared)))
             admin = await up(start_admin(AdminSettings(listen=ANY_PORT, api_key=SecretStr("of this run"), **shared)))
-            Tracer(lambda _: None, "gateway").watch(gateway)
+            Tracer(SpanExporter(), "gateway").watch(gateway)
             found = dict(zip(SERVICES, (coordinator, storage, gateway, admin), strict=True))
             return {service: tuple(_families(metrics)) for service, metrics in found.items()}
 

@@ -9,7 +9,6 @@ want() { command -v "$1" >/dev/null 2>&1 || packages+=("$2"); }
 want etcd etcd-server
 want redis-server redis-server
 want h2load nghttp2-client
-want openssl openssl
 want perf linux-perf
 compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || want postgres postgresql
 if [ ${#packages[@]} -gt 0 ]; then

@@ -20,9 +20,6 @@ class TraceContext:
     span_id: str
     sampled: bool
 
-    def header(self) -> str:
-        return f"00-{self.trace_id}-{self.span_id}-{int(self.sampled):02x}"
-
 
 def parse(text: str) -> TraceContext | None:
     """None for a malformed trace context; the standard then lets the request proceed without one."""

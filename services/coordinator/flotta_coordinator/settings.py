@@ -42,7 +42,7 @@ CheckPeriod = Annotated[int, Field(ge=0, le=3_650 * 86_400_000), DURATION]
 
 def validate_check_period(period_ms: int) -> None:
     if 0 < period_ms < 1_000:
-        raise ValueError(f"check_every {period_ms} must be 0 or at least 1s; a number without a unit is ms")
+        raise ValueError(f"check_every must be 0 or at least 1s, not {period_ms}ms")
 
 
 class CoordinatorSettings(GrpcSettings):

@@ -223,8 +223,6 @@ class Gateway:
             self._supervisor.spawn("tls files of the source", follow_files(self._source_tls, prefix="mirror_"))
         if self._signed is not None:
             self._supervisor.spawn("signed tokens", self._signed.run())
-        if self._tracer is not None:
-            self._supervisor.spawn("tracing", self._tracer.run())
         self._supervisor.spawn("health", follow_readiness(self._server, self._server.services, self._readiness))
         self._supervisor.spawn("coordinators", self._coordinators.run())
         self._supervisor.spawn("figures", self._stats_recorder.run(), critical=False)

@@ -155,8 +155,6 @@ class StorageNode:
             self._supervisor.spawn("token file", self._token_file.run())
         if self._network.tls is not None:
             self._supervisor.spawn("tls files", follow_files(self._network.tls))
-        if self._tracer is not None:
-            self._supervisor.spawn("tracing", self._tracer.run())
         self._supervisor.spawn("links", self._network.links.run())
         self._supervisor.spawn("figures", self._stats.run(), critical=False)
         try:

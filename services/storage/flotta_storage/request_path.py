@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from flotta_cluster.health.kinds import (
     HISTORY_FILES,
@@ -23,7 +24,6 @@ from flotta_native import FastPathLanes
 from flotta_replica.function_threads import FunctionThreads
 from flotta_runtime.logging import get_logger
 from flotta_runtime.monitoring.metrics import Metrics
-from flotta_runtime.monitoring.tracing import Tracer
 from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_runtime.process.tasks import Supervisor
@@ -71,6 +71,9 @@ from flotta_storage.txns.txn_requests import Transactions
 from flotta_storage.upkeep.history_upkeep import HistoryUpkeep, record_to_files
 from flotta_storage.views.view_requests import Views
 from flotta_storage.watches.watch_requests import ShardWatches
+
+if TYPE_CHECKING:
+    from flotta_runtime.monitoring.spans import Tracer
 
 _LEAVE_MS = 300  # for gateways to get their replies and go
 

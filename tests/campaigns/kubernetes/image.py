@@ -59,8 +59,8 @@ def _python() -> Iterator[tuple[Path, Path]]:
 
 
 def _dependencies() -> Iterator[tuple[Path, Path]]:
-    """The installed files of `flotta[server,s3]` and of all that it requires."""
-    pending, seen = [Requirement("flotta[server,s3]")], set[str]()
+    """The installed files of `flotta[server,s3,tracing]` and of all that it requires."""
+    pending, seen = [Requirement("flotta[server,s3,tracing]")], set[str]()
     while pending:
         wanted = pending.pop()
         if (key := f"{wanted.name}{sorted(wanted.extras)}") in seen:

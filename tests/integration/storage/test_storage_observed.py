@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import http.server
-import json
 import os
-import threading
 from collections.abc import Iterator
-from typing import Any
 from unittest import mock
 
 import pytest
@@ -21,53 +17,23 @@ from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.security.method_access import token_metadata
 from flotta_storage.metrics import engine_stats
 
+from tests.harness.network.collector import Collector, running_collector
 from tests.integration.storage.storage_cluster import TOKEN, Cluster, delete, get, put
 
 TRACE, CLIENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 Status = gw.Status
 
 
-class Collector:
-    """Takes OTLP over HTTP; spans by the service that sent them."""
-
-    def __init__(self) -> None:
-        self.spans: list[tuple[str, dict[str, Any]]] = []
-        outer = self
-
-        class Handler(http.server.BaseHTTPRequestHandler):
-            def do_POST(self) -> None:
-                body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-                for resource in body["resourceSpans"]:
-                    (service,) = [
-                        attribute["value"]["stringValue"]
-                        for attribute in resource["resource"]["attributes"]
-                        if attribute["key"] == "service.name"
-                    ]
-                    outer.spans += [(service, span) for scope in resource["scopeSpans"] for span in scope["spans"]]
-                self.send_response(200)
-                self.end_headers()
-
-            def log_message(self, *_: object) -> None: ...
-
-        self._server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        self._thread = threading.Thread(target=self._server.serve_forever)
-        self._thread.start()
-        self.endpoint = f"http://127.0.0.1:{self._server.server_port}/v1/traces"
-
-    def close(self) -> None:
-        self._server.shutdown()
-        self._thread.join()
-        self._server.server_close()
-
-
 @pytest.fixture
 def collector() -> Iterator[Collector]:
-    new_collector = Collector()
-    yield new_collector
-    new_collector.close()
+    with running_collector() as running:
+        yield running
 
 
-async def test_a_trace_goes_from_the_client_to_the_node(cluster: Cluster, collector: Collector) -> None:
+async def test_a_trace_goes_from_the_client_to_the_node(
+    cluster: Cluster, collector: Collector, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flotta_runtime.monitoring.spans.FLUSH_TIMEOUT_S", 60)  # a busy machine takes its time
     await cluster.start_coordinator()
     await cluster.start("node-1", otlp_endpoint=collector.endpoint)
     await cluster.create_shards(1, ["node-1"])
@@ -93,19 +59,22 @@ async def test_a_trace_goes_from_the_client_to_the_node(cluster: Cluster, collec
     await gateway.stop()
     await cluster.stop("node-1")
 
-    spans = {(service, span["name"].rpartition("/")[2]): span for service, span in collector.spans}
+    spans = {(sender["service.name"], span.name.rpartition("/")[2]): span for sender, span in collector.spans}
     assert len(collector.spans) == len(spans) == 4, collector.spans
     for kind, outcome in (("Put", ""), ("Get", "NOT_FOUND")):
         outer, inner = spans["flotta-gateway", kind], spans["flotta-storage", kind]
-        assert (outer["traceId"], outer["parentSpanId"]) == (TRACE, CLIENT)
-        assert (inner["traceId"], inner["parentSpanId"]) == (TRACE, outer["spanId"])
-        assert outer["status"].get("message", "") == inner["status"].get("message", "") == outcome
-        assert int(outer["startTimeUnixNano"]) <= int(inner["startTimeUnixNano"])
+        assert (outer.trace_id.hex(), outer.parent_span_id.hex()) == (TRACE, CLIENT)
+        assert (inner.trace_id.hex(), inner.parent_span_id) == (TRACE, outer.span_id)
+        assert outer.status.message == inner.status.message == outcome
+        assert outer.start_time_unix_nano <= inner.start_time_unix_nano
 
 
-async def test_unreachable_collector_fails_no_request(cluster: Cluster) -> None:
+async def test_unreachable_collector_fails_no_request(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "0.5")  # in seconds; it leaves no time for a backoff
+    with running_collector() as stopped:
+        endpoint = stopped.endpoint
     await cluster.start_coordinator()
-    node = await cluster.start("node-1", otlp_endpoint="http://127.0.0.1:1/v1/traces")
+    node = await cluster.start("node-1", otlp_endpoint=endpoint)
     await cluster.create_shards(1, ["node-1"])
     traceparent = f"00-{TRACE}-{CLIENT}-01"
     (written,) = await cluster.settle(put(b"k", b"v", traceparent=traceparent))

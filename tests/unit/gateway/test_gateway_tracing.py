@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import gc
-import json
 import weakref
-from typing import Any
 
 import pytest
 from flotta_cluster.requests.node_requests import KeyRequest
@@ -14,7 +12,9 @@ from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.dispatch.tracing import CallTracer
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT
 from flotta_proto.kvdb import gateway_pb2 as gw
-from flotta_runtime.monitoring.tracing import Tracer
+from flotta_runtime.monitoring.spans import Tracer
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from tests.unit.gateway.gateway_support import Cluster
 
@@ -47,8 +47,8 @@ async def test_only_a_valid_trace_context_reaches_the_node(given: str, handed_on
 
 
 async def test_spans_record_the_outcome_and_parent_the_node_spans() -> None:
-    bodies: list[Any] = []
-    tracer = Tracer(lambda body: bodies.append(json.loads(body)), "gateway")
+    exporter = InMemorySpanExporter()
+    tracer = Tracer(exporter, "gateway", new_processor=SimpleSpanProcessor)
     cluster = Cluster(traces=CallTracer(tracer))
     answers: list[bytes] = []
     calls = [KvCall(kind, request, 6_000, answers.append) for kind, request in asked(SAMPLED, "vendor=x")]
@@ -59,21 +59,19 @@ async def test_spans_record_the_outcome_and_parent_the_node_spans() -> None:
     bad = gw.GetRequest(key=b"k", ctx=gw.RequestContext(traceparent=SAMPLED, tenant_id="x" * 300))
     cluster.dispatcher.submit([KvCall(GET, bad, 6_000, answers.append)])
     assert len(answers) == 4
-    await tracer.flush()
-    spans = bodies[0]["resourceSpans"][0]["scopeSpans"][0]["spans"]
-    assert [span["name"].rpartition("/")[2] for span in spans] == ["Get", "Put", "Delete"]
-    assert [span["spanId"] for span in spans] == [context.span_id for context in contexts if context]
-    assert [span["traceState"] for span in spans] == ["vendor=x"] * 3
+    spans = exporter.get_finished_spans()
+    assert [span.name.rpartition("/")[2] for span in spans] == ["Get", "Put", "Delete"]
+    assert [f"{span.context.span_id:016x}" for span in spans] == [context.span_id for context in contexts if context]
+    assert [span.context.trace_state.to_header() for span in spans] == ["vendor=x"] * 3
     for span in spans:
-        attributes = {one["key"]: one["value"]["stringValue"] for one in span["attributes"]}
-        assert attributes["flotta.status"] == span["status"]["message"] == "NOT_FOUND"
-        assert attributes["flotta.shard"].startswith("shard-")
+        assert span.attributes["flotta.status"] == span.status.description == "NOT_FOUND"
+        assert span.attributes["flotta.shard"].startswith("shard-")
     cluster.dispatcher.close()
 
 
 async def test_a_traced_request_is_not_kept_once_it_is_answered() -> None:
     """Without waiting for the garbage collector: a value may have many megabytes."""
-    tracer = Tracer(lambda body: None, "gateway")
+    tracer = Tracer(InMemorySpanExporter(), "gateway", new_processor=SimpleSpanProcessor)
     cluster = Cluster(traces=CallTracer(tracer))
     gc.disable()
     try:

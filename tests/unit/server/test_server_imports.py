@@ -32,4 +32,4 @@ def test_supervisor_imports_no_client_or_web_server(tmp_path):
 def test_gateway_imports_no_library_that_it_does_not_use():
     modules = modules_of("flotta_gateway", "--version")
     assert "flotta_gateway.app" in modules
-    assert not modules & {"cryptography", "jwt", "rich"}
+    assert not modules & {"cryptography", "jwt", "opentelemetry", "rich", "tenacity"}

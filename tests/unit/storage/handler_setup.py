@@ -26,7 +26,7 @@ from flotta_embedded.testing import SimEngine
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_replica.machine import Machine
-from flotta_runtime.monitoring.tracing import Tracer
+from flotta_runtime.monitoring.spans import Tracer
 from flotta_storage.calls.call_requests import Calls
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.command_registry import new_registry
@@ -49,6 +49,8 @@ from flotta_storage.serving.request_handler import RequestHandler
 from flotta_storage.serving.tracing import RequestTracer
 from flotta_storage.views.view_requests import Views
 from flotta_storage.watches.watch_requests import ShardWatches
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from tests.harness.manual_clock import ManualClock
 
@@ -171,8 +173,8 @@ class Setup:
         self.map = self.model()
         hints = Hints(self.map, "node-1")
         deadlines = Deadlines(5_000, 60_000)
-        self.spans: list[bytes] = []
-        self.tracer = Tracer(self.spans.append, "storage")
+        self.spans = InMemorySpanExporter()
+        self.tracer = Tracer(self.spans, "storage", new_processor=SimpleSpanProcessor)
         self.observer = Silent()
         self.level = Feature.TRANSACTIONS.level  # of all nodes
         work = self.shards = ShardAccess(

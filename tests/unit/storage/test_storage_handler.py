@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import json
 
 import pytest
 from flotta_cluster.requests.request_limits import TTL_MS_MAX
@@ -364,14 +363,10 @@ async def test_requests_with_a_sampled_trace_context_leave_a_span() -> None:
     trace, parent = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
     sampled = f"00-{trace}-{parent}-01"
     setup.run(put(traceparent=sampled), get(b"absent", traceparent=sampled), get(traceparent="nonsense"), get())
-    await setup.tracer.flush()
-    (body,) = [json.loads(text) for text in setup.spans]
-    spans = body["resourceSpans"][0]["scopeSpans"][0]["spans"]
-    assert {(span["name"].rpartition("/")[2], span["status"].get("message", "")) for span in spans} == {
-        ("Put", ""),
-        ("Get", "NOT_FOUND"),
-    }
-    assert {(span["traceId"], span["parentSpanId"]) for span in spans} == {(trace, parent)}
+    spans = setup.spans.get_finished_spans()
+    outcomes = {(span.name.rpartition("/")[2], span.status.description) for span in spans}
+    assert outcomes == {("Put", None), ("Get", "NOT_FOUND")}
+    assert {(span.context.trace_id, span.parent.span_id) for span in spans} == {(int(trace, 16), int(parent, 16))}
 
 
 def test_clocks_are_compared_once_a_frame_and_only_for_writes() -> None:

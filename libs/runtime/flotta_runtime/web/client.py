@@ -1,8 +1,7 @@
 """Sends one request to an HTTP server outside the cluster, with limits on the time and size of its answer.
 
 `urllib` applies its timeout to each read, so a server that sends single bytes never exceeds it. Here an open connection
-is closed at the deadline. Redirects are refused: the answer must come from the configured host, and a posted body must
-not get lost.
+is closed at the deadline. Redirects are refused: the answer must come from the configured host.
 """
 
 from __future__ import annotations
@@ -27,23 +26,18 @@ def fetch_url(
     *,
     limit_s: float,
     bytes_max: int,
-    body: bytes | None = None,
     headers: Mapping[str, str] | None = None,
-    by_proxy: bool = True,
 ) -> bytes:
     """The body of the answer; blocking. Finding the server and connecting to it may take longer than `limit_s`.
-    `by_proxy`: use the proxy that the environment names. Raises OSError for every failure. Its text leaves out the URL,
+    Uses the proxy that the environment names. Raises OSError for every failure. Its text leaves out the URL,
     which may have a password, but names the target of a redirect."""
     sockets = _Sockets()
-    handlers: list[urllib.request.BaseHandler] = [NoRedirects(), _WebHandler(sockets)]
-    if not by_proxy:
-        handlers.append(urllib.request.ProxyHandler({}))
-    request = urllib.request.Request(url, body, {"User-Agent": f"flotta/{release()}", **(headers or {})})
+    request = urllib.request.Request(url, headers={"User-Agent": f"flotta/{release()}", **(headers or {})})
     timer = threading.Timer(limit_s, sockets.cut)
     timer.daemon = True
     timer.start()
     try:
-        with urllib.request.build_opener(*handlers).open(request, timeout=limit_s) as answer:
+        with urllib.request.build_opener(NoRedirects(), _WebHandler(sockets)).open(request, timeout=limit_s) as answer:
             content: bytes = answer.read(bytes_max + 1)
     except urllib.error.HTTPError as error:
         error.close()

@@ -6,10 +6,14 @@ because its outcome is never known.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from flotta_proto.flotta.storage_pb2 import Operation, OperationKind
-from flotta_runtime.monitoring.tracing import Tracer
 
 from flotta_gateway.dispatch.call import GatewayCall
+
+if TYPE_CHECKING:
+    from flotta_runtime.monitoring.spans import Tracer
 
 
 class CallTracer:
@@ -24,7 +28,7 @@ class CallTracer:
         span = self._tracer.begin(f"kvdb.gateway.KvGateway/{name}", node_request.traceparent, node_request.tracestate)
         if span is None:
             return
-        node_request.traceparent = span.context.header()
+        node_request.traceparent = self._tracer.traceparent(span)
 
         def ended(shard_id: str, failed: str) -> None:
             self._tracer.end(span, {"flotta.shard": shard_id, "flotta.status": failed or "OK"}, failed)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from flotta_proto.flotta.storage_pb2 import Operation, OperationKind, Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
-from flotta_runtime.monitoring.tracing import Tracer
 
 from flotta_storage.requests.connection import Answer
+
+if TYPE_CHECKING:
+    from flotta_runtime.monitoring.spans import Tracer
 
 
 class RequestTracer:

@@ -2,29 +2,39 @@
 
 from __future__ import annotations
 
-import http.server
-import json
-import socket
+import sys
 import threading
-from typing import Any, ClassVar
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import ClassVar
 
 import pytest
 from flotta_cluster.trace_context import TraceContext, bounded_state, parse
 from flotta_runtime.config.settings import TracedSettings
 from flotta_runtime.config.settings_load import SettingsError, load_settings
-from flotta_runtime.monitoring import tracing
-from flotta_runtime.monitoring.tracing import SPANS_MAX, Tracer, poster
+from flotta_runtime.errors import StartupError
+from flotta_runtime.monitoring import spans
+from flotta_runtime.monitoring.metrics import Metrics
+from flotta_runtime.monitoring.spans import SPANS_MAX, Tracer
+from flotta_runtime.monitoring.tracing import open_tracer
+from flotta_server.certificates import create_ca, issue
+from opentelemetry.sdk.trace import ReadableSpan
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor, SpanExportResult
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+from tests.harness.network.certificates import Pair
+from tests.harness.network.collector import running_collector
 
 TRACE, PARENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 SAMPLED = f"00-{TRACE}-{PARENT}-01"
 
 
-def test_context_is_parsed_and_propagated() -> None:
+def test_context_is_parsed() -> None:
     assert parse(SAMPLED) == TraceContext(TRACE, PARENT, True)
     assert parse(f"00-{TRACE}-{PARENT}-00") == TraceContext(TRACE, PARENT, False)
     assert parse(f"00-{TRACE}-{PARENT}-03") == TraceContext(TRACE, PARENT, True), "other flags are for others"
     assert parse(f"cc-{TRACE}-{PARENT}-01-what-the-future-brings") == TraceContext(TRACE, PARENT, True)
-    assert TraceContext(TRACE, PARENT, True).header() == SAMPLED
 
 
 @pytest.mark.parametrize(
@@ -48,150 +58,136 @@ def test_trace_state_is_truncated_by_whole_members() -> None:
     assert bounded_state("k=" + "x" * 600) == ""
 
 
-class Collector:
-    """Takes bodies, or fails."""
-
-    def __init__(self) -> None:
-        self.bodies: list[dict[str, Any]] = []
-        self.error: OSError | None = None
-
-    def post(self, body: bytes) -> None:
-        if self.error is not None:
-            raise self.error
-        self.bodies.append(json.loads(body))
-
-    def spans(self) -> list[dict[str, Any]]:
-        return [
-            span
-            for body in self.bodies
-            for resource in body["resourceSpans"]
-            for scope in resource["scopeSpans"]
-            for span in scope["spans"]
-        ]
+@pytest.fixture(autouse=True)
+def patient_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A busy machine takes its time."""
+    monkeypatch.setattr(spans, "FLUSH_TIMEOUT_S", 60)
 
 
-async def test_a_span_arrives_with_its_ids_times_and_outcome() -> None:
-    collector, now_ns = Collector(), [1_000]
-    tracer = Tracer(collector.post, "storage", "node-1", now_ns=lambda: now_ns[0])
-    span = tracer.begin("put", SAMPLED)
-    assert span is not None and span.context.trace_id == TRACE and span.context.span_id != PARENT
-    assert parse(span.context.header()) == span.context
-    now_ns[0] = 4_500
-    tracer.end(span, {"flotta.shard": "shard-3"}, "TIMEOUT")
-    await tracer.flush()
-    (exported,) = collector.spans()
-    assert exported == {
-        "traceId": TRACE,
-        "spanId": span.context.span_id,
-        "parentSpanId": PARENT,
-        "name": "put",
-        "kind": 2,
-        "startTimeUnixNano": "1000",
-        "endTimeUnixNano": "4500",
-        "attributes": [{"key": "flotta.shard", "value": {"stringValue": "shard-3"}}],
-        "status": {"code": 2, "message": "TIMEOUT"},
-    }
-    attributes = collector.bodies[0]["resourceSpans"][0]["resource"]["attributes"]
-    assert {attribute["key"]: attribute["value"]["stringValue"] for attribute in attributes} == {
-        "service.name": "flotta-storage",
-        "service.instance.id": "node-1",
-    }
+def record(tracer: Tracer | None, tracestate: str = "") -> None:
+    assert tracer is not None
+    span = tracer.begin("get", SAMPLED, tracestate)
+    assert span is not None
+    tracer.end(span, {})
 
 
-async def test_unsampled_requests_are_not_traced() -> None:
-    tracer = Tracer(Collector().post, "gateway")
+def sent_and_dropped(metrics: Metrics) -> list[float | None]:
+    return [metrics.registry.get_sample_value(f"flotta_trace_spans_{kind}_total") for kind in ("sent", "dropped")]
+
+
+async def export_one(endpoint: str) -> list[float | None]:
+    metrics = Metrics("test")
+    tracer = open_tracer(endpoint, "gateway", metrics)
+    record(tracer)
+    await tracer.close()
+    return sent_and_dropped(metrics)
+
+
+async def test_a_span_arrives_with_its_ids_and_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", "region=rome")
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "x-team=shop")
+    with running_collector() as collector:
+        tracer = open_tracer(collector.endpoint, "storage", Metrics("test"), "node-1")
+        span = tracer.begin("put", SAMPLED, "vendor=x")
+        own = parse(tracer.traceparent(span))
+        tracer.end(span, {"flotta.shard": "shard-3"}, "TIMEOUT")
+        await tracer.close()
+    ((resource, exported),) = collector.spans
+    assert own == TraceContext(TRACE, exported.span_id.hex(), True)
+    assert (exported.trace_id.hex(), exported.parent_span_id.hex()) == (TRACE, PARENT)
+    assert (exported.name, exported.kind, exported.trace_state) == ("put", exported.SPAN_KIND_SERVER, "vendor=x")
+    assert [(pair.key, pair.value.string_value) for pair in exported.attributes] == [("flotta.shard", "shard-3")]
+    assert (exported.status.code, exported.status.message) == (exported.status.STATUS_CODE_ERROR, "TIMEOUT")
+    expected = {"service.name": "flotta-storage", "service.instance.id": "node-1", "region": "rome"}
+    assert expected.items() <= resource.items()
+    assert collector.headers[0]["x-team"] == "shop"
+
+
+def test_unsampled_requests_are_not_traced(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OTEL_TRACES_SAMPLER", "always_on")
+    tracer = Tracer(InMemorySpanExporter(), "gateway", new_processor=SimpleSpanProcessor)
     for text in ("", "nonsense", f"00-{TRACE}-{PARENT}-00"):
         assert tracer.begin("get", text) is None
 
 
-async def test_spans_are_bounded_and_sent_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tracing, "FLUSH_TIMEOUT_S", 60)  # a busy machine takes its time
-    collector = Collector()
-    tracer = Tracer(collector.post, "gateway")
+def test_malformed_trace_states_do_not_flood_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    tracer = Tracer(InMemorySpanExporter(), "gateway", new_processor=SimpleSpanProcessor)
+    for number in range(100):
+        record(tracer, f"no member {number}")
+    assert len(caplog.records) <= 2
+
+
+class BlockedExporter(InMemorySpanExporter):
+    """Exports nothing until it is released."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.released = threading.Event()
+
+    def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
+        self.released.wait()
+        return super().export(spans)
+
+
+async def test_spans_beyond_the_limit_are_dropped_and_counted() -> None:
+    exporter = BlockedExporter()
+    metrics = Metrics("test")
+    tracer = Tracer(exporter, "gateway")
+    tracer.watch(metrics)
     for _ in range(SPANS_MAX + 10):
-        span = tracer.begin("get", SAMPLED)
-        assert span is not None
-        tracer.end(span, {})
-    assert tracer.dropped == 10
+        record(tracer)
+    assert sent_and_dropped(metrics) == [0, 10]
+    exporter.released.set()
     await tracer.close()
-    assert len(collector.spans()) == tracer.sent == SPANS_MAX
-    assert len(collector.bodies) == SPANS_MAX // tracing.POST_SPANS_MAX
+    assert sent_and_dropped(metrics) == [len(exporter.get_finished_spans()), 10] == [SPANS_MAX, 10]
 
 
-async def test_unreachable_collector_only_loses_spans() -> None:
-    collector = Collector()
-    tracer = Tracer(collector.post, "gateway")
-    collector.error = OSError("nobody there")
-    span = tracer.begin("get", SAMPLED)
-    assert span is not None
-    tracer.end(span, {})
-    await tracer.flush()
-    assert (tracer.sent, tracer.dropped) == (0, 1)
-    collector.error = None
-    tracer.end(span, {})
-    await tracer.flush()
-    assert (tracer.sent, tracer.dropped) == (1, 1)
-
-
-async def test_spans_blocked_by_the_collector_are_dropped_at_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tracing, "FLUSH_TIMEOUT_S", 0.05)
-    released = threading.Event()
-    tracer = Tracer(lambda body: released.wait() and None, "gateway")
-    for _ in range(tracing.POST_SPANS_MAX + 1):
-        span = tracer.begin("get", SAMPLED)
-        assert span is not None
-        tracer.end(span, {})
+async def test_blocked_collector_does_not_block_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(spans, "FLUSH_TIMEOUT_S", 0.05)
+    exporter = BlockedExporter()
+    tracer = Tracer(exporter, "gateway")
+    record(tracer)
     await tracer.close()
-    released.set()
-    assert (tracer.sent, tracer.dropped) == (0, tracing.POST_SPANS_MAX + 1)
+    assert not exporter.get_finished_spans()
+    exporter.released.set()
 
 
-def test_body_is_posted_as_json_and_refusal_raises_os_error() -> None:
-    observed: list[tuple[str, str | None, bytes]] = []
+async def test_refused_spans_are_counted() -> None:
+    with running_collector() as collector:
+        collector.status = 400
+        assert await export_one(collector.endpoint) == [0, 1]
 
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            body = self.rfile.read(int(self.headers["Content-Length"]))
-            observed.append((self.path, self.headers["Content-Type"], body))
-            self.send_response(200 if self.path == "/v1/traces" else 503)
-            self.end_headers()
 
-        def log_message(self, *_: object) -> None: ...
+async def test_collector_is_reached_without_a_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+    with running_collector() as collector, running_collector() as proxy:
+        monkeypatch.setenv("http_proxy", proxy.endpoint)
+        monkeypatch.setenv("no_proxy", "")
+        assert await export_one(collector.endpoint) == [1, 0]
+    assert (len(collector.spans), len(proxy.spans)) == (1, 0)
 
-    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
-        thread = threading.Thread(target=server.serve_forever)
-        thread.start()
-        url = f"http://127.0.0.1:{server.server_port}"
-        poster(f"{url}/v1/traces")(b"{}")
-        with pytest.raises(OSError, match="503"):
-            poster(f"{url}/full")(b"{}")
-        server.shutdown()
-        thread.join()
-    assert observed == [("/v1/traces", "application/json", b"{}"), ("/full", "application/json", b"{}")]
-    with pytest.raises(OSError, match="refused"):
-        poster(f"{url}/v1/traces")(b"{}")
+
+@pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "OTEL_EXPORTER_OTLP_CERTIFICATE"])
+async def test_collector_may_have_a_private_ca(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, variable: str) -> None:
+    ca = create_ca("test", datetime.now(UTC))
+    pair = Pair(tmp_path / "collector.pem", tmp_path / "collector.pem")
+    pair.cert.write_bytes(issue(ca, ["127.0.0.1"], datetime.now(UTC)))
+    (tmp_path / "ca.pem").write_text(ca.certificate)
+    monkeypatch.setenv(variable, str(tmp_path / "ca.pem"))
+    with running_collector(pair) as collector:
+        assert await export_one(collector.endpoint) == [1, 0]
+
+
+def test_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "flotta_runtime.monitoring.otlp", None)
+    assert open_tracer(None, "gateway", Metrics("test")) is None
+    with pytest.raises(StartupError, match="otlp_endpoint needs the packages of the extra `tracing`"):
+        open_tracer("http://collector.invalid/v1/traces", "gateway", Metrics("test"))
 
 
 class Demo(TracedSettings):
     """A service that can be traced."""
 
     service: ClassVar[str] = "demo"
-
-
-def test_a_collector_that_speaks_no_http_is_an_os_error() -> None:
-    """Any other exception would end the process that sends the spans."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-
-        def talk() -> None:
-            with server.accept()[0] as connection:
-                connection.recv(1 << 16)
-                connection.sendall(b"220 mail.example ready\r\n")
-
-        talking = threading.Thread(target=talk)
-        talking.start()
-        with pytest.raises(OSError, match="not HTTP"):
-            poster(f"http://127.0.0.1:{server.getsockname()[1]}/v1/traces")(b"{}")
-        talking.join()
 
 
 def test_collector_is_a_url_or_unset() -> None:

@@ -67,7 +67,7 @@ def test_redirect_is_an_error_that_names_the_location(status: str) -> None:
         web_answers(body("", status, f"Location: {other.url}")) as server,
         pytest.raises(OSError, match=f"redirects are not followed; it names '{other.url}'"),
     ):
-        fetch_url(server.url, limit_s=30, bytes_max=100, body=b"spans")
+        fetch_url(server.url, limit_s=30, bytes_max=100)
     assert len(server.heads) == 1 and not other.heads
 
 
@@ -77,9 +77,10 @@ def test_every_failure_is_an_os_error(answer: bytes) -> None:
         fetch_url(server.url, limit_s=30, bytes_max=100)
 
 
-def test_an_error_shows_no_part_of_the_url() -> None:
+def test_an_error_shows_no_part_of_the_url(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("no_proxy", "*")
     with pytest.raises(OSError, match="the URL has no valid host and port") as found:
-        fetch_url("http://user:secret@localhost/keys", limit_s=2, bytes_max=100, by_proxy=False)
+        fetch_url("http://user:secret@localhost/keys", limit_s=2, bytes_max=100)
     assert "secret" not in f"{found.value}{found.value.__cause__}"
 
 
