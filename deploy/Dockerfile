@@ -18,7 +18,7 @@ COPY proto proto
 COPY libs libs
 COPY services services
 COPY clients clients
-RUN /build/venv/bin/pip wheel --quiet --wheel-dir /wheels --constraint constraints.txt --find-links /build/native ".[server,s3]"
+RUN /build/venv/bin/pip wheel --quiet --wheel-dir /wheels --constraint constraints.txt --find-links /build/native ".[server,s3,tracing]"
 
 FROM scratch AS host
 COPY dist/wheels /wheels
@@ -28,7 +28,7 @@ FROM ${WHEELS} AS wheels
 FROM ${BASE_IMAGE} AS install
 COPY --from=wheels /wheels /wheels
 RUN python3 -m venv /opt/flotta \
-    && /opt/flotta/bin/pip install --quiet --no-cache-dir --no-index --find-links /wheels "flotta[server,s3]"
+    && /opt/flotta/bin/pip install --quiet --no-cache-dir --no-index --find-links /wheels "flotta[server,s3,tracing]"
 
 FROM ${BASE_IMAGE} AS runtime
 # The base image has no bytecode, and containers cannot write any: each start would compile the standard library again.

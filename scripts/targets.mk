@@ -44,7 +44,7 @@ built:
 
 wheels: $(if $(QUICK),build,build-release) ## build all wheels for a server image or `make dev` in dist/wheels; QUICK=1 reuses the native module from `make build`
 	rm -rf dist/wheels && mkdir -p dist/wheels
-	$(PYTHON) -m pip wheel --quiet --wheel-dir dist/wheels --constraint constraints.txt $(if $(QUICK),--no-build-isolation $$(printf -- '--find-links %s ' build/native*),--find-links build/native) ".[server,s3]" pip
+	$(PYTHON) -m pip wheel --quiet --wheel-dir dist/wheels --constraint constraints.txt $(if $(QUICK),--no-build-isolation $$(printf -- '--find-links %s ' build/native*),--find-links build/native) ".[server,s3,tracing]" pip
 
 dist: ## build and check sdists, and Linux wheels for x86-64 and arm64, in dist/release (needs rustup or micromamba)
 	scripts/dist.sh
