@@ -1,4 +1,4 @@
-"""Build hook: generates the protobuf stubs of `proto/` into `libs/proto/flotta_proto`.
+"""Build hook: generates the blocking client, and the protobuf stubs of `proto/` in `libs/proto/flotta_proto`.
 
 Each contract `proto/<family>/<name>.proto` becomes `flotta_proto.<family>.<name>_pb2` (+ `_grpc`, + `.pyi`).
 Stubs are never edited or committed; every build and editable install generates them.
@@ -13,7 +13,6 @@ the classes from it.
 
 from __future__ import annotations
 
-import os
 import re
 import runpy
 import sys
@@ -23,6 +22,10 @@ from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+sys.path.insert(0, str(Path(__file__).resolve().parent))
+from scripts.generate import sync_client
+from scripts.generate.files import write_changed
 
 ROOT = Path(__file__).resolve().parent
 PROTO = ROOT / "proto"
@@ -108,16 +111,8 @@ def _stubs(staging: Path) -> dict[str, str]:
 
 
 def bring_up_to_date(made: dict[str, str]) -> None:
-    """Write only files that differ, and each in one step, because programs and type checkers may read them during a
-    build."""
-    for name, text in made.items():
-        target = OUT / name
-        if target.exists() and target.read_text("utf-8") == text:
-            continue
-        target.parent.mkdir(parents=True, exist_ok=True)
-        written = target.with_name(f".{target.name}.{os.getpid()}")
-        written.write_text(text, "utf-8")
-        written.replace(target)
+    """Also removes stubs whose contract is gone."""
+    write_changed(OUT, made)
     for old in [*OUT.rglob("*_pb2*.py"), *OUT.rglob("*_pb2*.pyi")]:
         if old.relative_to(OUT).as_posix() not in made:
             old.unlink()
@@ -152,6 +147,7 @@ class CustomBuildHook(BuildHookInterface[Any]):
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         generate()
+        sync_client.generate()
         # The plain version in pyproject.toml would match the native module of any development build.
         native = runpy.run_path(str(ROOT / "version.py"))["native_version"]()
         if "+" in native:

@@ -7,8 +7,12 @@ Uses only the standard library, because it runs before anything is installed.
 from __future__ import annotations
 
 import hashlib
+import sys
 from collections.abc import Iterable
 from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parent))
+from scripts.generate import sync_client
 
 # `make release` writes these two.
 RELEASE = "0.10.0"
@@ -32,10 +36,13 @@ def native_sources() -> list[Path]:
 
 
 def all_sources() -> list[Path]:
-    """Includes the native sources, because `flotta` requires their exact version."""
-    generated = ROOT / "libs" / "proto" / "flotta_proto"
-    paths = [path for part in ("libs", "services", "clients") for path in (ROOT / part).rglob("[!.]*.py")]
-    paths = [path for path in paths if generated not in path.parents]
+    """Includes the native sources, because `flotta` requires their exact version. Leaves out generated files, so that a
+    build does not change the version."""
+    stubs = ROOT / "libs" / "proto" / "flotta_proto"
+    blocking_client = set(sync_client.outputs(ROOT / "clients" / "python" / "flotta"))
+    folders = ("libs", "services", "clients", "scripts/generate")
+    paths = [path for folder in folders for path in (ROOT / folder).rglob("[!.]*.py")]
+    paths = [path for path in paths if stubs not in path.parents and path not in blocking_client]
     paths += [path for name in ("templates", "static") for path in (ROOT / "services").rglob(f"{name}/[!.]*")]
     paths += [*(ROOT / "proto").rglob("*.proto"), ROOT / "pyproject.toml", ROOT / "hatch_build.py"]
     return [*paths, *native_sources()]

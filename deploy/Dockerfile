@@ -12,6 +12,7 @@ RUN python3 -m venv /build/venv
 WORKDIR /build/source
 COPY constraints.txt pyproject.toml hatch_build.py hatch_metadata.py version.py README.md LICENSE ./
 RUN /build/venv/bin/pip install --quiet maturin==1.16.0
+COPY scripts/generate scripts/generate
 COPY native native
 RUN PATH=/build/venv/bin:$PATH pip wheel --no-build-isolation --wheel-dir /build/native ./native
 COPY proto proto

@@ -27,6 +27,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from native.build_backend import copy_crate
 from scripts import native_cache
+from scripts.generate import sync_client
 from scripts.rust_toolchain import ensure_rust
 from version import digest, native_version
 
@@ -242,6 +243,7 @@ def start_compiling(kind: str) -> Native:
 
 
 def build(kind: str) -> None:
+    sync_client.generate()
     native = native_version()
     packages = f"{digest(package_sources())} {native}"  # their metadata requires the native version
     packages_due = stamped(PACKAGES_STAMP) != packages or not PYTHON.exists()

@@ -52,9 +52,6 @@ dist: ## build and check sdists, and Linux wheels for x86-64 and arm64, in dist/
 proto: built ## generate the protobuf stubs
 	$(PYTHON) hatch_build.py
 
-sync-client: built ## generate the blocking client from the asynchronous one
-	$(PYTHON) scripts/gen_sync_client.py
-
 ##@ Documentation and releases
 
 site: ## build the manual as a static site with search in build/site

@@ -12,7 +12,10 @@ from typing import Any
 import pytest
 from flotta_runtime.logging import configure
 
+from scripts.generate import sync_client
 from tests.harness.plugins.worker_scheduling import WorkerScheduling, start_long_groups_first
+
+sync_client.generate()  # before a plugin or a test imports it
 
 pytest_plugins = [
     f"tests.harness.plugins.{name}"

@@ -15,6 +15,7 @@ import shlex
 import subprocess
 import sys
 import tomllib
+import zipfile
 from pathlib import Path
 
 import httpx
@@ -39,6 +40,11 @@ with Client() as client:
     with client.watch("oldest") as changes:
         client.put("oldest", "two")
         print(next(changes).rows)
+"""
+TYPED_PROGRAM = """
+from flotta import Client
+
+reveal_type(Client().get("key"))
 """
 
 
@@ -91,6 +97,13 @@ class Place:
         assert done.returncode == code, done.stdout[-4000:]
         return done.stdout
 
+    def has_types(self) -> None:
+        """A type checker reads the blocking client, which only the build has made."""
+        python = self.folder / "venv" / "bin" / "python"
+        options = ["--config-file=", "--strict", "--python-executable", str(python)]
+        output = self._done([sys.executable, "-m", "mypy", *options, "-c", TYPED_PROGRAM])
+        assert "flotta.models.Entry" in output, output
+
     def serves(self) -> None:
         """`flotta dev` runs, and keeps what it is given."""
         words = ["dev", "--data", "data", "--gateway-port", "0", "--admin-port", "0"]
@@ -123,6 +136,7 @@ def test_the_documented_commands_install_what_they_say(tmp_path: Path) -> None:
     subprocess.run(["git", "clone", "--quiet", ROOT, repository], check=True)
     cloned = Place(tmp_path / "git", repository)
     cloned.pip(*SDK[1:])
+    cloned.has_types()
     before = cloned.run("flotta", "--version")
     output = cloned.run("flotta-gateway", "--help", code=2)
     assert "the server packages are not installed" in output
@@ -159,6 +173,22 @@ def check_oldest_dependencies(place: Place, wheel: Path, data: Path) -> None:
     assert "may-restart" in place.run("flotta", "--help")
 
 
+def check_sdist(place: Place, repository: Path, wheel: Path) -> None:
+    """A wheel that is built from the sdist has the same version and files as one that is built from the clone."""
+    build = [sys.executable, "-m", "hatchling", "build", "--directory", place.folder, "--target"]
+    subprocess.run([*build, "sdist"], cwd=repository, env=place.environ, check=True)
+    (sdist,) = place.folder.glob("flotta-*.tar.gz")
+    subprocess.run(["tar", "--extract", "--file", sdist], cwd=place.folder, check=True)
+    unpacked = place.folder / sdist.name.removesuffix(".tar.gz")
+    subprocess.run([*build, "wheel"], cwd=unpacked, env=place.environ, check=True)
+    assert checksums(place.folder / wheel.name) == checksums(wheel)
+
+
+def checksums(wheel: Path) -> dict[str, int]:
+    with zipfile.ZipFile(wheel) as archive:
+        return {member.filename: member.CRC for member in archive.infolist()}
+
+
 def check_console(address: str) -> None:
     """The first page opens, and everything that it loads comes from the same service."""
     with httpx.Client(follow_redirects=True, trust_env=False, timeout=60) as web:
@@ -171,8 +201,8 @@ def check_console(address: str) -> None:
 
 
 def test_a_clone_with_packages_serves_without_a_compiler(tmp_path: Path) -> None:
-    """`make dev` installs what `make wheels` has made of the same sources. The oldest dependencies are checked here,
-    to share the wheel and the server."""
+    """`make dev` installs what `make wheels` has made of the same sources. The oldest dependencies, the types and the
+    sdist are checked here, to share the wheel and the server."""
     repository = tmp_path / "repository"
     subprocess.run(["git", "clone", "--quiet", ROOT, repository], check=True)
     place = Place(tmp_path / "git", repository)
@@ -197,9 +227,12 @@ def test_a_clone_with_packages_serves_without_a_compiler(tmp_path: Path) -> None
                 subprocess.run(console, env=environ, capture_output=True, check=True, text=True).stdout.strip()
             )
             (wheel,) = (repository / "dist" / "wheels").glob("flotta-*.whl")
-            check_oldest_dependencies(Place(tmp_path / "oldest", repository), wheel, tmp_path / "data")
+            oldest = Place(tmp_path / "oldest", repository)
+            check_oldest_dependencies(oldest, wheel, tmp_path / "data")
         finally:
             server.terminate()
+    oldest.has_types()
+    check_sdist(place, repository, wheel)
 
 
 @pytest.mark.timeout(1800)

@@ -1,9 +1,9 @@
-"""The blocking client is up to date with its source, and works with threads."""
+"""The blocking client follows its source, and works with threads."""
 
 from __future__ import annotations
 
 import ast
-import importlib.util
+import re
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,18 +15,12 @@ import pytest
 from flotta import Client, Consistency, Delete, Entry, Get, Put
 from flotta_proto.kvdb import gateway_pb2 as gw
 
+from scripts.generate import sync_client
 from tests.harness.client.fake_gateway import FakeGateway
 from tests.harness.loop_thread import LoopThread
 
-ROOT = Path(__file__).resolve().parents[3]
 UNREACHABLE = "127.0.0.1:1"
 BUSY = gw.Status(code=gw.Status.RATE_LIMITED, message="busy", retry_after_ms=30)
-
-spec = importlib.util.spec_from_file_location("gen_sync_client", ROOT / "scripts" / "gen_sync_client.py")
-if spec is None or spec.loader is None:
-    raise RuntimeError("scripts/gen_sync_client.py is missing")
-gen_sync_client = importlib.util.module_from_spec(spec)
-spec.loader.exec_module(gen_sync_client)
 
 
 @pytest.fixture
@@ -43,21 +37,38 @@ def client(gateway: FakeGateway) -> Iterator[Client]:
         yield client
 
 
-def test_the_committed_modules_are_the_generated_ones() -> None:
-    sources = gen_sync_client.sources()
-    for source in sources:
-        written = gen_sync_client.target(source).read_text("utf-8")
-        assert written == gen_sync_client.generated(source), "run python scripts/gen_sync_client.py"
-    names = {source.relative_to(gen_sync_client.PACKAGE / "_async") for source in sources}
-    names |= {Path(name) for name in gen_sync_client.BY_HAND}
+def modules(folder: Path) -> dict[str, str]:
+    return {path.relative_to(folder).as_posix(): path.read_text("utf-8") for path in folder.rglob("*.py")}
+
+
+def test_both_sides_have_the_same_modules() -> None:
+    assert modules(sync_client.PACKAGE / "_sync").keys() == modules(sync_client.PACKAGE / "_async").keys()
+
+
+def test_generation_follows_edits_and_keeps_modules_written_by_hand(tmp_path: Path) -> None:
     for side in ("_async", "_sync"):
-        folder = gen_sync_client.PACKAGE / side
-        assert {path.relative_to(folder) for path in folder.rglob("*.py")} == names
+        (tmp_path / side).mkdir()
+        (tmp_path / side / "connection.py").write_text(f"# by hand for {side}")
+    (tmp_path / "_sync/draft.py").write_text("# by hand")
+    by_hand = modules(tmp_path / "_sync")
+    source = tmp_path / "_async/rows.py"
+    for call in ("read", "load"):
+        source.write_text(f"async def get(client: AsyncClient): await client.{call}()")
+        sync_client.generate(tmp_path)
+        assert modules(tmp_path / "_sync")["rows.py"].splitlines()[1:] == [f"def get(client: Client): client.{call}()"]
+    source.unlink()
+    sync_client.generate(tmp_path)
+    assert modules(tmp_path / "_sync") == by_hand
+
+
+def test_git_ignores_all_but_the_modules_written_by_hand() -> None:
+    ignored = (sync_client.PACKAGE.parents[2] / ".gitignore").read_text("utf-8")
+    assert set(re.findall("^!clients/python/flotta/_sync/(.*)", ignored, re.MULTILINE)) == sync_client.BY_HAND
 
 
 def test_both_sides_have_the_same_primitives() -> None:
     def public_names(side: str) -> set[str]:
-        tree = ast.parse((gen_sync_client.PACKAGE / side / "primitives.py").read_text("utf-8"))
+        tree = ast.parse((sync_client.PACKAGE / side / "primitives.py").read_text("utf-8"))
         named = {node.name for node in tree.body if isinstance(node, ast.ClassDef | ast.FunctionDef)}
         named |= {node.name for node in tree.body if isinstance(node, ast.AsyncFunctionDef)}
         for node in tree.body:
@@ -71,8 +82,8 @@ def test_both_sides_have_the_same_primitives() -> None:
 
 
 def test_nothing_asynchronous_is_left() -> None:
-    for source in gen_sync_client.sources():
-        tree = ast.parse(gen_sync_client.target(source).read_text("utf-8"))
+    for text in modules(sync_client.PACKAGE / "_sync").values():
+        tree = ast.parse(text)
         kinds = (ast.AsyncFunctionDef, ast.Await, ast.AsyncFor, ast.AsyncWith)
         assert not [node for node in ast.walk(tree) if isinstance(node, kinds)]
 

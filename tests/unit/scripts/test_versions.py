@@ -8,6 +8,7 @@ import pytest
 import version
 from native import build_backend
 from scripts import release
+from scripts.generate import sync_client
 
 
 @pytest.fixture
@@ -31,6 +32,19 @@ def test_release_is_plain_in_windows_and_mac_checkouts(released):
 def test_python_change_keeps_the_native_version(released):
     (released / "services/app.py").write_text("changed")
     assert version.version() != version.native_version() == version.RELEASE
+
+
+def test_only_modules_written_by_hand_change_the_version(released, monkeypatch):
+    package = released / "clients/python/flotta"
+    for side in ("_async", "_sync"):
+        (package / side).mkdir(parents=True)
+    (package / "_async/client.py").write_text("source\n")
+    monkeypatch.setattr(version, "RELEASE_HASHES", release.source_hashes())
+    sync_client.generate(package)
+    assert (package / "_sync/client.py").exists()
+    assert version.version() == version.RELEASE
+    (package / "_sync/connection.py").write_text("source\n")
+    assert version.version() != version.RELEASE
 
 
 def test_each_rust_change_gives_both_packages_new_versions(released):
