@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
-from flotta_admin.cluster.status import PAUSE_MS, NewestAnswer
+from flotta_admin.cluster.answer_cache import OUTDATED_MS, AnswerCache
+from flotta_admin.cluster.status import PAUSE_MS
 from flotta_cluster.errors import Unavailable
 
 from tests.harness.manual_clock import ManualClock
@@ -21,18 +23,19 @@ async def test_callers_share_one_response_and_keep_the_last() -> None:
             raise Unavailable("nobody answers")
         return asked
 
-    newest = NewestAnswer(ask, clock)
-    assert await asyncio.gather(newest.latest(9), newest.latest(9)) == [1, 1]
-    assert (await newest.latest(9), asked) == (1, 1), "a moment later it is still new"
+    answers = AnswerCache(clock)
+    latest = partial(answers.latest, "x", ask, PAUSE_MS, 9)
+    assert await asyncio.gather(latest(), latest()) == [1, 1]
+    assert (await latest(), asked) == (1, 1), "a moment later it is still new"
     clock.advance(PAUSE_MS)
-    assert await newest.latest(9) == 2
-    clock.advance(PAUSE_MS)
+    assert await latest() == 2
+    clock.advance(OUTDATED_MS)
     is_broken = True
-    assert (await newest.latest(9), asked) == (2, 3)
-    await newest.close()
+    assert (await latest(), asked) == (2, 3)
+    await answers.close()
 
 
 async def test_every_wait_is_bounded() -> None:
-    newest: NewestAnswer[None] = NewestAnswer(asyncio.Event().wait, ManualClock())  # type: ignore[arg-type]
-    assert await newest.latest(0.01) is None
-    await newest.close()
+    answers = AnswerCache(ManualClock())
+    assert await answers.latest("x", asyncio.Event().wait, PAUSE_MS, 0.01) is None
+    await answers.close()

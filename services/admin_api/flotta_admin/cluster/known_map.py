@@ -19,13 +19,13 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.clock import Clock
 from flotta_runtime.own_cluster import OwnCluster
 
+from flotta_admin.cluster.answer_cache import REFRESH_WAIT_S, AnswerCache
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.cluster.map_delta import changed
 
 PAUSE_MS: Final = 250  # between two questions
 SHARE_MAX: Final = 0.1
-SHORT_WAIT_S: Final = 0.15  # after that, the last map is shown
 WHOLE_MAX: Final = 500  # shards
 WAIT_S: Final = 1.5  # while there is no map, or an older one than this service has seen
 NOT_YET: Final = "no coordinator has sent the map yet"
@@ -59,7 +59,7 @@ class MapCache:
         self._own = own
         self._clock = clock
         self._known = KnownMap(CountedMap(pb.ClusterState()), 0, NOT_YET)
-        self._refreshing: asyncio.Task[None] | None = None
+        self._requests = AnswerCache(clock)
         self._takes_long = False
         self._next_ms = 0.0  # when the next question is due
 
@@ -71,7 +71,7 @@ class MapCache:
     def prepare(self) -> None:
         """Prefetch the first map, because a request for it is about to arrive."""
         if self.is_empty:
-            self._refresh_once()
+            self._requests.start("map", self._refresh)
 
     async def latest(self) -> KnownMap:
         """The newest map, or the last one if that takes too long."""
@@ -82,9 +82,7 @@ class MapCache:
         return self._known
 
     async def close(self) -> None:
-        if self._refreshing is not None:
-            self._refreshing.cancel()
-            await asyncio.gather(self._refreshing, return_exceptions=True)
+        await self._requests.close()
 
     def _is_behind(self) -> bool:
         """Whether this service has seen a newer map."""
@@ -93,17 +91,8 @@ class MapCache:
 
     async def _refreshed(self) -> None:
         """Return after a refresh, or when the viewer has waited long enough."""
-        refreshing = self._refresh_once()
         is_worth_it = self._is_behind() and self._known.silence in ("", NOT_YET)
-        await asyncio.wait((refreshing,), timeout=WAIT_S if is_worth_it else SHORT_WAIT_S)
-        if refreshing.done():
-            refreshing.result()  # re-raises unexpected errors
-
-    def _refresh_once(self) -> asyncio.Task[None]:
-        """The refresh that runs, or a new one."""
-        if self._refreshing is None or self._refreshing.done():
-            self._refreshing = asyncio.create_task(self._refresh(), name="known map")
-        return self._refreshing
+        await self._requests.refresh("map", self._refresh, WAIT_S if is_worth_it else REFRESH_WAIT_S)
 
     async def _refresh(self) -> None:
         began_ms = self._clock.monotonic_ms()

@@ -7,11 +7,10 @@ the last known map say whether data is served.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import grpc.aio
 from flotta_cluster.errors import ServiceError
@@ -32,51 +31,13 @@ from flotta_runtime.security.port_probe import diagnose
 from flotta_runtime.security.silent_processes import of_silent_processes
 from flotta_runtime.tls.process_tls import Tls
 
+from flotta_admin.cluster.answer_cache import AnswerCache
 from flotta_admin.cluster.cluster_status import ProcessAnswers, overview_of
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.known_map import KnownMap, MapCache
 from flotta_admin.cluster.node_clients import NodeProbe
 
-T = TypeVar("T")
-
 PAUSE_MS: Final = 500  # an answer is at most this much older than the question would take
-REFRESH_WAIT_S: Final = 0.15  # after that, the last answer is shown
-
-
-class NewestAnswer(Generic[T]):
-    """Caches the latest answer of `ask`, and runs one call of it at a time.
-
-    `ask` needs a deadline of its own. Its last answer stays if it raises a ServiceError.
-    """
-
-    def __init__(self, ask: Callable[[], Awaitable[T]], clock: Clock) -> None:
-        self._ask = ask
-        self._clock = clock
-        self._answer: T | None = None
-        self._asking: asyncio.Task[None] | None = None
-        self._next_ms = 0
-
-    async def latest(self, wait_s: float) -> T | None:
-        """The newest answer, or the last one if that takes too long. None: there is none after `wait_s` either."""
-        if self._clock.monotonic_ms() >= self._next_ms:
-            if self._asking is None or self._asking.done():
-                self._asking = asyncio.create_task(self._answered(), name="shared status request")
-            await asyncio.wait((self._asking,), timeout=wait_s if self._answer is None else REFRESH_WAIT_S)
-            if self._asking.done():
-                self._asking.result()  # re-raises unexpected errors
-        return self._answer
-
-    async def close(self) -> None:
-        if self._asking is not None:
-            self._asking.cancel()
-            await asyncio.gather(self._asking, return_exceptions=True)
-
-    async def _answered(self) -> None:
-        with suppress(ServiceError):
-            self._answer = await self._ask()
-        self._next_ms = self._clock.monotonic_ms() + PAUSE_MS
-
-
 ANSWER_S: Final = 2.0
 WAIT_S: Final = 3.0  # for the first answers
 DECISIONS: Final = 6
@@ -118,29 +79,30 @@ class StatusReader:
         self._probe = probe
         self._keeper = keeper
         self._gateways: tuple[str, ...] = ()  # as last reported by the coordinators
-        self._newest = NewestAnswer(self._ask, clock)
-        self._decisions = NewestAnswer(partial(coordinators.decisions, ListDecisionsRequest(limit=DECISIONS)), clock)
-        self._operations = NewestAnswer(partial(coordinators.operations, ListJobsRequest()), clock)
+        self._answers = AnswerCache(clock)
 
     async def latest(self) -> ClusterStatus | None:
         """None: the answers take long, or the map that a coordinator has does. Ask again in a moment."""
-        known, answers = await asyncio.gather(self._keeper.latest(), self._newest.latest(WAIT_S))
+        asking = self._answers.latest("status", self._ask, PAUSE_MS, WAIT_S)
+        known, answers = await asyncio.gather(self._keeper.latest(), asking)
         if answers is None or (answers.has_leader and not known.confirmed_ms):
             return None
         return ClusterStatus(known, overview_of(known.view, answers), answers)
 
     async def decisions(self) -> Sequence[Decision] | None:
         """The newest decisions, newest first; None: no coordinator has reported any yet."""
-        answer = await self._decisions.latest(ANSWER_S)
+        ask = partial(self._coordinators.decisions, ListDecisionsRequest(limit=DECISIONS))
+        answer = await self._answers.latest("decisions", ask, PAUSE_MS, ANSWER_S)
         return None if answer is None else answer.decisions[::-1]
 
     async def running(self) -> Sequence[Job] | None:
         """The running operations; None: no coordinator has reported them yet."""
-        answer = await self._operations.latest(ANSWER_S)
+        ask = partial(self._coordinators.operations, ListJobsRequest())
+        answer = await self._answers.latest("operations", ask, PAUSE_MS, ANSWER_S)
         return None if answer is None else [job for job in answer.jobs if job.status == "RUNNING"]
 
     async def close(self) -> None:
-        await asyncio.gather(self._newest.close(), self._decisions.close(), self._operations.close())
+        await self._answers.close()
         await self._channels.close()
 
     async def _ask(self) -> ProcessAnswers:

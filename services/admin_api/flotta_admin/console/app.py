@@ -19,8 +19,8 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
 from flotta_admin.callers import Callers, RefusedCaller
+from flotta_admin.cluster.answer_cache import AnswerCache
 from flotta_admin.console import sign_in
-from flotta_admin.console.answer_cache import AnswerCache
 from flotta_admin.console.pages import STATIC, Pages, static
 from flotta_admin.console.sessions import Sessions
 from flotta_admin.console.submissions import idempotent_routes

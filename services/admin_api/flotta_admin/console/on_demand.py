@@ -8,7 +8,7 @@ from importlib import import_module
 from flotta_runtime.web.server import AsgiApp, Receive, Scope, Send
 
 from flotta_admin.callers import Callers
-from flotta_admin.console.answer_cache import AnswerCache
+from flotta_admin.cluster.answer_cache import AnswerCache
 from flotta_admin.context import Context
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes

@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.callers import RefusedCaller
-from flotta_admin.console.answer_cache import AnswerCache
+from flotta_admin.cluster.answer_cache import AnswerCache
 from flotta_admin.console.pages import Pages
 from flotta_admin.console.sessions import TOKEN_CHARS_MAX, Sessions, Viewer
 from flotta_admin.context import Context

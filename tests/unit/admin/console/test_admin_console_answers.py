@@ -6,8 +6,8 @@ import asyncio
 from unittest import mock
 
 import pytest
-from flotta_admin.console import answer_cache as module
-from flotta_admin.console.answer_cache import KEPT_MS, OUTDATED_MS, AnswerCache
+from flotta_admin.cluster import answer_cache as module
+from flotta_admin.cluster.answer_cache import KEPT_MS, OUTDATED_MS, AnswerCache
 from flotta_cluster.errors import Unavailable
 
 from tests.harness.manual_clock import ManualClock

@@ -7,8 +7,8 @@ from typing import Any, cast
 import httpx
 from fastapi import FastAPI
 from flotta_admin.callers import Callers
+from flotta_admin.cluster.answer_cache import AnswerCache
 from flotta_admin.console import sign_in
-from flotta_admin.console.answer_cache import AnswerCache
 from flotta_admin.console.pages import Pages
 from flotta_admin.console.sessions import Sessions
 from flotta_admin.console.visits import ConsoleContext, MayAdminister, SignInNeeded

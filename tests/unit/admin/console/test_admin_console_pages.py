@@ -14,9 +14,9 @@ import pytest
 from flotta_admin.backups.inventory.backup_folder import BackupList
 from flotta_admin.backups.inventory.overview import backup_overview
 from flotta_admin.callers import NOT_KNOWN_YET, Caller, Callers, RefusedCaller
+from flotta_admin.cluster.answer_cache import AnswerCache
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.cluster.known_map import KnownMap
-from flotta_admin.console.answer_cache import AnswerCache
 from flotta_admin.console.app import make_console
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes

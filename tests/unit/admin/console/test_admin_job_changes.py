@@ -8,9 +8,9 @@ from unittest import mock
 import httpx
 import pytest
 from flotta_admin.callers import Callers
+from flotta_admin.cluster.answer_cache import AnswerCache
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.cluster.known_map import KnownMap
-from flotta_admin.console.answer_cache import AnswerCache
 from flotta_admin.console.app import make_console
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
