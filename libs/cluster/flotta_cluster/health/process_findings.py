@@ -87,6 +87,11 @@ class CoordinatorAnswers:
     def peers(self) -> tuple[Peer, ...]:
         return tuple(answer.peer for answer in self.every)
 
+    @property
+    def has_leader(self) -> bool:
+        """Whether a coordinator leads, or reaches the one that does."""
+        return any(answer.map is not None for answer in self.answers)
+
 
 def collect_answers(every: Sequence[CoordinatorAnswer], own_cluster: str = "") -> CoordinatorAnswers:
     ids = {answer.peer.address: answer.cluster_id for answer in every}
@@ -98,25 +103,8 @@ def collect_answers(every: Sequence[CoordinatorAnswer], own_cluster: str = "") -
         answers,
         mixed_clusters_reason(ids, own_cluster),
         {gateway.address: gateway.release or UNKNOWN for there in lists for gateway in there.gateways},
-        tuple(_reported(address, admins) for address in sorted(admins)),
+        tuple(reported_peer(address, admins) for address in sorted(admins)),
         frozenset(address for there in lists for address in there.silent_addresses),
-    )
-
-
-def gateway_peers(
-    reported: CoordinatorAnswers,
-    named: Sequence[GatewayAnswer],
-    others: Sequence[GatewayAnswer],
-    unasked: Sequence[str],
-) -> tuple[Peer, ...]:
-    """The state of all gateways. `unasked` has the addresses of those that only the coordinators know."""
-    return (
-        *(answer.peer for answer in named),
-        *(
-            answer.peer if answer.peer.answers else _reported(answer.peer.address, reported.gateways, answer.peer.why)
-            for answer in others
-        ),
-        *(_reported(address, reported.gateways) for address in unasked),
     )
 
 
@@ -221,7 +209,7 @@ def _members(answers: Sequence[CoordinatorAnswer]) -> list[CoordinatorAnswer]:
     return members if any(answer.members for answer in answers) and members else list(answers)
 
 
-def _reported(address: str, releases: Mapping[str, str], why: str = "") -> Peer:
+def reported_peer(address: str, releases: Mapping[str, str], why: str = "") -> Peer:
     return Peer(address, REPORTING, release=releases.get(address, UNKNOWN), why=why)
 
 

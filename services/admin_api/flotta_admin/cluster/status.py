@@ -7,17 +7,20 @@ the last known map say whether data is served.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
 import grpc.aio
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.health import process_queries as questions
-from flotta_cluster.health.members import ask_members
+from flotta_cluster.health.cluster_finding import ClusterFinding
+from flotta_cluster.health.cluster_tolerance import cluster_tolerance
+from flotta_cluster.health.gathering import GatheredAnswers, gather_answers
+from flotta_cluster.health.mirror_reports import reports_of_list, with_mirrors
 from flotta_cluster.health.overview import Overview
-from flotta_cluster.health.process_findings import collect_answers
+from flotta_cluster.health.process_findings import AddressAdvice, add_notices
 from flotta_cluster.health.processes import CoordinatorAnswer, Diagnosis, GatewayAnswer
 from flotta_proto.flotta.cluster_pb2 import Decision, ListDecisionsRequest
 from flotta_proto.flotta.mirror_pb2 import ListMirrorsResponse
@@ -32,8 +35,8 @@ from flotta_runtime.security.silent_processes import of_silent_processes
 from flotta_runtime.tls.process_tls import Tls
 
 from flotta_admin.cluster.answer_cache import AnswerCache
-from flotta_admin.cluster.cluster_status import ProcessAnswers, overview_of
 from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.cluster.known_map import KnownMap, MapCache
 from flotta_admin.cluster.node_clients import NodeProbe
 
@@ -41,11 +44,35 @@ PAUSE_MS: Final = 500  # an answer is at most this much older than the question 
 ANSWER_S: Final = 2.0
 WAIT_S: Final = 3.0  # for the first answers
 DECISIONS: Final = 6
-GATEWAYS_MAX: Final = 32
 NODES_MAX: Final = 64
 CHANNELS_MAX: Final = 64
 LEADS: Final = pb.GetShardMapRequest(if_version_gt=2**63 - 1)
 """Answered without the map by each coordinator that leads or reaches the leader."""
+ADVICE: Final = AddressAdvice(
+    "correct the admin service's `coordinators` setting",
+    "add them to the admin service's `coordinators` setting",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ProcessAnswers:
+    """What the processes of a cluster said about themselves at one moment."""
+
+    gathered: GatheredAnswers
+    nodes: Mapping[str, bool]
+    """Whether each storage node answers. They are asked only while no coordinator leads: otherwise that one knows."""
+    probed: Sequence[ClusterFinding]
+    mirrors: ListMirrorsResponse | None
+
+    @property
+    def has_leader(self) -> bool:
+        return self.gathered.coordinators.has_leader
+
+    @property
+    def is_served(self) -> bool | None:
+        """Whether some process says that it serves data. None: no gateway or storage node is known."""
+        serving = [*(answer.peer.up for answer in self.gathered.others), *self.nodes.values()]
+        return any(serving) if serving else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +114,7 @@ class StatusReader:
         known, answers = await asyncio.gather(self._keeper.latest(), asking)
         if answers is None or (answers.has_leader and not known.confirmed_ms):
             return None
-        return ClusterStatus(known, overview_of(known.view, answers), answers)
+        return ClusterStatus(known, _overview_of(known.view, answers), answers)
 
     async def decisions(self) -> Sequence[Decision] | None:
         """The newest decisions, newest first; None: no coordinator has reported any yet."""
@@ -106,21 +133,24 @@ class StatusReader:
         await self._channels.close()
 
     async def _ask(self) -> ProcessAnswers:
-        cluster_id = self._own.cluster_id
-        answers = await ask_members(self._coordinator, tuple(self._addresses), is_among, own_cluster=cluster_id)
-        coordinators = collect_answers(answers, cluster_id)
-        has_leader = any(answer.map is not None for answer in coordinators.answers)
+        gathered = await gather_answers(
+            self._coordinator,
+            self._gateway,
+            is_among,
+            tuple(self._addresses),
+            own_cluster=self._own.cluster_id,
+            last_known=self._gateways,
+        )
+        has_leader = gathered.coordinators.has_leader
         if has_leader:
-            self._gateways = tuple(sorted(coordinators.gateways))
+            self._gateways = tuple(sorted(gathered.coordinators.gateways))
         view = (await self._keeper.latest()).view
-        gateways, nodes, mirrors = await asyncio.gather(
-            asyncio.gather(*map(self._gateway, self._gateways[:GATEWAYS_MAX])),
+        nodes, probed, mirrors = await asyncio.gather(
             self._nodes({} if has_leader else {name: node.address for name, node in view.state.nodes.items()}),
+            of_silent_processes(view.state if has_leader else None, gathered.silent, self._tls, self._gateway),
             self._mirrors(are_expected=has_leader and bool(view.mirrors)),
         )
-        silent = sorted(coordinators.silent - {answer.peer.address for answer in gateways})
-        probed = await of_silent_processes(view.state if has_leader else None, silent, self._tls, self._gateway)
-        return ProcessAnswers(coordinators, gateways, self._gateways[GATEWAYS_MAX:], nodes, probed, mirrors)
+        return ProcessAnswers(gathered, nodes, probed, mirrors)
 
     async def _coordinator(self, address: str) -> CoordinatorAnswer:
         async with self._channels.to(address) as channel:
@@ -146,6 +176,32 @@ class StatusReader:
 
     async def _reason(self, address: str, details: str, state: str) -> Diagnosis:
         return await asyncio.to_thread(diagnose, self._tls, address, details, state)
+
+
+def _overview_of(view: CountedMap, answers: ProcessAnswers) -> Overview:
+    """What `flotta status` reports, without the rows of shards."""
+    gathered = answers.gathered
+    state = with_notices(view, answers)
+    overview = gathered.overview(state, view.survey, ADVICE, answers.probed, is_served=answers.is_served)
+    findings = overview.findings
+    mirrors = view.mirrors
+    if answers.mirrors is not None:
+        mirrors = reports_of_list(answers.mirrors, view.state)
+        findings = with_mirrors(findings, mirrors)
+    tolerance = None
+    if answers.has_leader and overview.has_map:
+        tolerance = cluster_tolerance(view.state, gathered.coordinators.answers, findings, view.placements)
+    return replace(overview, findings=findings, mirrors=tuple(mirrors), fault_tolerance=tolerance)
+
+
+def with_notices(view: CountedMap, answers: ProcessAnswers) -> pb.ClusterState:
+    """The map without tables and shards, with the notices of the nodes."""
+    known = view.state
+    made = pb.ClusterState(map_version=known.map_version, cluster_id=known.cluster_id, partitioning=known.partitioning)
+    for node_id, node in known.nodes.items():
+        made.nodes[node_id].CopyFrom(node)
+    add_notices(made, answers.gathered.coordinators.answers)
+    return made
 
 
 async def _call(

@@ -9,8 +9,8 @@ from flotta_cluster.health.map_survey import QUORUM_LOST_STATE
 from flotta_cluster.health.overview import Overview
 from flotta_cluster.text_format import count
 
-from flotta_admin.cluster.cluster_status import ProcessAnswers
 from flotta_admin.cluster.counted_map import CountedMap
+from flotta_admin.cluster.status import ProcessAnswers
 
 SHARD_STATES = {
     "STABLE": "stable",
@@ -76,9 +76,9 @@ def still_works(answers: ProcessAnswers) -> str:
     sentences = []
     if answers.nodes:
         sentences.append(f"Storage nodes responding: {sum(answers.nodes.values())} of {len(answers.nodes)}.")
-    if answers.gateways:
-        serving = sum(answer.peer.up for answer in answers.gateways)
-        sentences.append(f"Gateways serving, as seen from this service: {serving} of {len(answers.gateways)}.")
+    if gateways := answers.gathered.others:
+        serving = sum(answer.peer.up for answer in gateways)
+        sentences.append(f"Gateways serving, as seen from this service: {serving} of {len(gateways)}.")
     if answers.is_served is False:
         return " ".join(("Reads and writes may also be unavailable.", *sentences))
     return " ".join(("Reads and writes continue wherever storage nodes and gateways are running.", *sentences))

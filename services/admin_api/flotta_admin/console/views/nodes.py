@@ -17,9 +17,9 @@ from flotta_proto.flotta import operator_pb2
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, NodeRecord
 from starlette.responses import Response
 
-from flotta_admin.cluster.cluster_status import with_notices
 from flotta_admin.cluster.decisions import find_decisions
 from flotta_admin.cluster.known_map import KnownMap
+from flotta_admin.cluster.status import with_notices
 from flotta_admin.console.nodes_overview import DRAINS, Drain, NodeSummary, drains, held_shards, summaries
 from flotta_admin.console.subjects import with_places
 from flotta_admin.console.visits import ConsoleContext, MayRead

@@ -46,7 +46,7 @@ class Network:
         gateways = GatewayList(gateways=[Gateway(address=one) for one in self.gateways])
         return answer._replace(map=pb.GetShardMapResponse(state=state), nodes=pb.ListNodesResponse(), gateways=gateways)
 
-    async def ask_gateway(self, address: str, *_: object) -> GatewayAnswer:
+    async def ask_gateway(self, address: str, **_: object) -> GatewayAnswer:
         if address not in self.routes:
             return GatewayAnswer(Peer(address, UNREACHABLE), Health(UNREACHABLE))
         health = Health("serving", remark="", address=self.routes[address], coordinators=MEMBERS)

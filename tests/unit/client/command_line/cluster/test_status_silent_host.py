@@ -17,7 +17,7 @@ async def test_other_gateways_are_asked_while_a_coordinator_is_silent(monkeypatc
         gateways = GatewayList(gateways=[Gateway(address="a:7000"), Gateway(address="silent:7000")])
         return CoordinatorAnswer(Peer(address, "follower"), gateways=gateways)
 
-    async def ask_gateway(address, *_):
+    async def ask_gateway(address, **_):
         asked.append(address)
         if address == "silent:7000":
             await both_waiting.wait()
