@@ -19,6 +19,7 @@ from flotta_coordinator.settings import CoordinatorSettings
 from flotta_gateway.settings import GatewaySettings
 from flotta_runtime.config.setting_types import DURATION, SIZE
 from flotta_runtime.config.settings import Settings
+from flotta_runtime.config.timers import settable_fields
 from flotta_storage.settings import StorageSettings
 
 SCHEMA: Final = Path(__file__).resolve().parent.parent / "deploy" / "helm" / "flotta" / "values.schema.json"
@@ -58,7 +59,8 @@ KEPT: Final = ("type", "enum", "minimum", "maximum", "exclusiveMinimum", "exclus
 
 def settings_schema(settings: type[Settings]) -> dict[str, Any]:
     found = settings.model_json_schema()["properties"]
-    known = {name: value_schema(settings, name, found[name]) for name in sorted(found) if name not in OF_THE_CHART}
+    names = sorted(name for name in settable_fields(settings) if name not in OF_THE_CHART)
+    known = {name: value_schema(settings, name, found[name]) for name in names}
     return {
         "type": "object",
         "additionalProperties": False,

@@ -15,6 +15,7 @@ from pathlib import Path
 from flotta_dev.command import SETTINGS_OF_FLAGS
 from flotta_runtime.config.settings import Settings
 from flotta_runtime.config.settings_load import default_text, flag, variables
+from flotta_runtime.config.timers import settable_fields
 
 PAGE = Path(__file__).resolve().parent.parent / "docs/reference/configuration.md"
 Service = type[Settings]
@@ -75,7 +76,7 @@ def _section(settings: Service, shared: Mapping[str, Sequence[Service]]) -> str:
 def _documented(settings: Service) -> list[str]:
     """The settings of a service, without those that the flags of `flotta dev` always set."""
     hidden = SETTINGS_OF_FLAGS if settings.service == "dev" else ()
-    return [name for name in settings.model_fields if name not in hidden]
+    return [name for name in settable_fields(settings) if name not in hidden]
 
 
 def _shared(services: Sequence[Service]) -> dict[str, list[Service]]:

@@ -16,7 +16,6 @@ from flotta_runtime.config.secret_settings import read_secret
 from flotta_runtime.config.setting_types import (
     Address,
     AddressList,
-    DurationMs,
     ListenAddress,
     LongDuration,
     OptionalName,
@@ -26,6 +25,7 @@ from flotta_runtime.config.setting_types import (
 )
 from flotta_runtime.config.settings import COORDINATORS, ProcessIdentity, TokenSettings
 from flotta_runtime.config.texts import header_value, read_text, trimmed
+from flotta_runtime.config.timers import TimerMs
 from flotta_runtime.security.signed_token_settings import SignedTokenSettings
 from pydantic import AfterValidator, Field, SecretStr, model_validator
 
@@ -116,16 +116,6 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
         "addresses. Only the socket's address is checked; headers such as X-Forwarded-For are ignored.",
         json_schema_extra=env("KVDB_ADMIN_SECURITY_ALLOWED_IPS"),
     )
-    call_timeout_ms: DurationMs = Field(
-        default=1_500,
-        description="Timeout for a read from one coordinator, in ms; after it, another one is tried.",
-    )
-    request_timeout_ms: DurationMs = Field(
-        default=5_000,
-        description="Total timeout for one coordinator request, including retries, in ms. An HTTP request may "
-        "make several.",
-    )
-    ping_timeout_ms: DurationMs = Field(default=1_000, description="Timeout for pinging a node, in ms.")
     rate_limit_enabled: bool = Field(
         default=False,
         description="Whether `rate_limit_per_minute` applies. /livez, /readyz, /metrics, the API docs and console "
@@ -183,6 +173,10 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
     connections_max: int = Field(
         default=512, ge=8, le=65_536, description="Maximum number of concurrent HTTP connections."
     )
+
+    call_timeout_ms: TimerMs = 1_500  # for a read from one coordinator, after which another one is tried
+    request_timeout_ms: TimerMs = 5_000  # for one request to the coordinators, including its retries
+    ping_timeout_ms: TimerMs = 1_000  # for pinging a node
 
     @model_validator(mode="after")
     def _keys_are_usable(self) -> Self:

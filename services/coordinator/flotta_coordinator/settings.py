@@ -19,6 +19,7 @@ from flotta_runtime.config.setting_types import (
     env,
 )
 from flotta_runtime.config.settings import GrpcSettings, ProcessIdentity
+from flotta_runtime.config.timers import TimerMs
 from flotta_runtime.network.listening import all_interfaces
 from pydantic import Field, model_validator
 
@@ -29,7 +30,7 @@ from flotta_coordinator.group import Coordinators
 
 _REPLACEMENT_LATE_MS: Final = 6 * 3_600_000
 _LEADER_SETTINGS: Final = (
-    *("table_replicas", "suspect_after_ms", "dead_after_ms", "replace_after_ms", "moves_max", "hand_overs_max"),
+    *("table_replicas", "replace_after_ms", "moves_max", "hand_overs_max"),
     *("disk_percent_max", "shard_bytes", "shards_max", "shards_max_tags", "check_every"),
 )
 """Only the leader's values apply, so a difference changes the cluster's behaviour at an election."""
@@ -85,39 +86,17 @@ class CoordinatorSettings(GrpcSettings):
         "one until `flotta upgrade finish`. The hold is stored. Use the variable, because 0.9.0 rejects the key.",
         json_schema_extra=env("FLOTTA_HOLD_UPGRADE"),
     )
-    suspect_after_ms: DurationMs = Field(
-        default=3_000, description="Time without a heartbeat, in ms, after which a storage node is SUSPECT."
-    )
-    dead_after_ms: DurationMs = Field(
-        default=10_000, description="Time without a heartbeat, in ms, after which a storage node is DEAD."
-    )
-    liveness_check_ms: DurationMs = Field(
-        default=500, description="How often the leader checks for missed heartbeats, in ms."
-    )
     table_replicas: int = Field(default=3, ge=1, le=16, description="Default replication factor of new tables.")
-    watch_heartbeat_ms: DurationMs = Field(
-        default=30_000, description="An idle WatchShardMap stream carries an empty delta this often, in ms."
-    )
     watchers_max: int = Field(default=10_000, ge=1, description="Maximum number of open WatchShardMap streams.")
-    commit_timeout_ms: DurationMs = Field(
-        default=10_000, description="How long a change may wait for a quorum, in ms, before its outcome is unknown."
-    )
     election_timeout_ms: DurationMs = Field(
         default=1_000,
         description="Raft election timeout, in ms. Each follower waits a random time of up to twice this.",
-    )
-    raft_heartbeat_ms: DurationMs = Field(
-        default=200, description="How often the leader sends heartbeats to the followers, in ms."
     )
     recover_after_ms: DurationMs = Field(
         default=60_000,
         description="How long a storage node must be DEAD, in ms, before `flotta recover --unsafe` treats it as lost.",
     )
 
-    plan_every_ms: DurationMs = Field(
-        default=1_000,
-        description="How often the leader runs the planner, in ms; less often while nothing changes.",
-    )
     replace_after_ms: DurationMs = Field(
         default=300_000,
         description="The replicas of a storage node that is DEAD for this long, in ms, are replaced on other nodes, if "
@@ -126,11 +105,8 @@ class CoordinatorSettings(GrpcSettings):
     settle_ms: DurationMs = Field(
         default=30_000,
         description="The planner moves replicas to a storage node, and prefers it as a leader, once it has been ALIVE "
-        "for this long, in ms. Each further return within `flap_window_ms` doubles that, up to 64 times as long. For "
+        "for this long, in ms. Each further return within an hour doubles that, up to 64 times as long. For "
         "this time after an unplanned leader change, balancing is also paused.",
-    )
-    flap_window_ms: DurationMs = Field(
-        default=3_600_000, description="Window, in ms, in which a storage node's returns count as flapping."
     )
     moves_max: int = Field(
         default=8,
@@ -147,17 +123,6 @@ class CoordinatorSettings(GrpcSettings):
     )
     hand_overs_max: int = Field(
         default=4, ge=0, le=4_096, description="Maximum concurrent leadership transfers by the planner; 0: none."
-    )
-    move_stall_ms: DurationMs = Field(
-        default=120_000,
-        description="A move or leadership transfer without progress for this long, in ms, is abandoned if the shard "
-        "has a quorum. The timeout is 10 times as long during a snapshot transfer.",
-    )
-    move_avoid_ms: DurationMs = Field(
-        default=600_000, description="How long, in ms, the shard then avoids the node to which it could not move."
-    )
-    move_hold_ms: DurationMs = Field(
-        default=600_000, description="A shard whose move an operator cancelled is left alone for this long, in ms."
     )
     disk_percent_max: int = Field(
         default=80,
@@ -193,6 +158,18 @@ class CoordinatorSettings(GrpcSettings):
         "1s; 0: never.",
     )
 
+    suspect_after_ms: TimerMs = 3_000  # without a heartbeat, after which a storage node is SUSPECT
+    dead_after_ms: TimerMs = 10_000  # the same for DEAD
+    liveness_check_ms: TimerMs = 500  # between two checks for missed heartbeats
+    watch_heartbeat_ms: TimerMs = 30_000  # between two empty deltas on an idle WatchShardMap stream
+    commit_timeout_ms: TimerMs = 10_000  # for a quorum, after which the outcome of a change is unknown
+    raft_heartbeat_ms: TimerMs = 200  # between two heartbeats of the coordinators' leader
+    plan_every_ms: TimerMs = 1_000  # between two runs of the planner; longer while nothing changes
+    flap_window_ms: TimerMs = 3_600_000  # in which a storage node's returns count as flapping
+    move_stall_ms: TimerMs = 120_000  # without progress, after which a move or transfer is abandoned
+    move_avoid_ms: TimerMs = 600_000  # for which the shard then avoids that node
+    move_hold_ms: TimerMs = 600_000  # for which a shard is left alone after its move was cancelled
+
     @model_validator(mode="before")
     @classmethod
     def _listen_on_own_port(cls, values: Any) -> Any:
@@ -215,21 +192,12 @@ class CoordinatorSettings(GrpcSettings):
             raise ValueError(f"node_id {self.node_id} is not among the peers ({', '.join(names)})")
         if (self.auto_grow or self.join) and len(names) > 1:
             raise ValueError(f"with auto_grow or join, peers must name only this coordinator, not {len(names)}")
-        if self.suspect_after_ms >= self.dead_after_ms:
-            raise ValueError(
-                f"suspect_after_ms {self.suspect_after_ms} must be less than dead_after_ms {self.dead_after_ms}"
-            )
-        if self.liveness_check_ms * 2 > self.suspect_after_ms:
-            raise ValueError(
-                f"liveness_check_ms {self.liveness_check_ms} must be at most half of suspect_after_ms "
-                f"{self.suspect_after_ms}"
-            )
         validate_check_period(self.check_every)
         self.check_tls_both_ways()
         if self.raft_heartbeat_ms * 3 > self.election_timeout_ms:
             raise ValueError(
-                f"raft_heartbeat_ms {self.raft_heartbeat_ms} must be at most a third of election_timeout_ms "
-                f"{self.election_timeout_ms}"
+                f"election_timeout_ms {self.election_timeout_ms} must be at least {self.raft_heartbeat_ms * 3}, the "
+                "time of three heartbeats"
             )
         return self
 
@@ -246,7 +214,7 @@ class CoordinatorSettings(GrpcSettings):
             risks.append("`check_every` is 0, so replicas and indexes are never compared")
         if (wait_ms := self.dead_after_ms + self.replace_after_ms) > _REPLACEMENT_LATE_MS:
             wait = duration(wait_ms)
-            risks.append(f"`dead_after_ms` and `replace_after_ms` delay the replacement of lost replicas by {wait}")
+            risks.append(f"`replace_after_ms` delays the replacement of lost replicas by {wait}")
         return risks
 
     def process_identity(self) -> ProcessIdentity | None:

@@ -11,6 +11,7 @@ from flotta_coordinator.settings import CHECK_EVERY_DEFAULT, CheckPeriod, valida
 from flotta_replica.engine.rocks_options import MEMORY_BYTES_DEFAULT
 from flotta_runtime.config.setting_types import DurationMs, LongDuration, Transport, env
 from flotta_runtime.config.settings import TlsSettings
+from flotta_runtime.config.timers import TimerMs
 from flotta_runtime.security.signed_token_settings import SignedTokenSettings
 from flotta_storage.settings import MemoryBytes
 from pydantic import Field, IPvAnyAddress, model_validator
@@ -89,10 +90,8 @@ class DevSettings(TlsSettings, SignedTokenSettings):
         description="Implementation of the client API: `native`, or `grpcio`, the slower reference.",
         json_schema_extra=env("FLOTTA_TRANSPORT"),
     )
-    ready_timeout_ms: DurationMs = Field(
-        default=30_000,
-        description="Startup timeout for the coordinator, and again for every shard to elect a leader, in ms.",
-    )
+
+    ready_timeout_ms: TimerMs = 30_000  # for the coordinator to start, and again for all shards to elect leaders
 
     @model_validator(mode="after")
     def _validate(self) -> Self:

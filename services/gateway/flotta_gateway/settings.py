@@ -23,6 +23,7 @@ from flotta_runtime.config.setting_types import (
 )
 from flotta_runtime.config.settings import COORDINATORS, ProcessIdentity, TracedSettings
 from flotta_runtime.config.texts import secret_in, trimmed
+from flotta_runtime.config.timers import TimerMs
 from flotta_runtime.errors import StartupError
 from flotta_runtime.security.loopback import is_exposed
 from flotta_runtime.security.signed_token_settings import SignedTokenSettings
@@ -76,9 +77,6 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
         default=VALUE_BYTES_MAX,
         le=VALUE_BYTES_MAX,
         description="Maximum size of a value in a Put; larger values are refused with PAYLOAD_TOO_LARGE.",
-    )
-    deadline_default_ms: DurationMs = Field(
-        default=5_000, description="Time a request may take when its client sets no deadline."
     )
     deadline_max_ms: DurationMs = Field(
         default=60_000,
@@ -164,18 +162,11 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
         default=64 * 1024 * 1024,
         description="Bytes of requests waiting for one storage node; further requests are refused with RATE_LIMITED.",
     )
-    keepalive_ms: DurationMs = Field(
-        default=2_000,
-        description="A connection to a storage node is closed after twice this time without traffic, despite a ping.",
-    )
     node_silence_ms: DurationMs = Field(
         default=750,
         le=3_600_000,
         description="After this time without traffic from a storage node, despite a ping, its requests are retried at "
         "other replicas. Keep it above twice the round-trip time.",
-    )
-    connect_timeout_ms: DurationMs = Field(
-        default=1_000, description="A storage node counts as unreachable if connecting to it takes longer."
     )
     regatta_listen: ListenAddress | None = Field(
         default=None,
@@ -206,14 +197,6 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
         default=None,
         description="Bearer token with which clients of Armada and Regatta back up and restore tables. Unset: "
         "none is needed.",
-    )
-    map_refresh_min_ms: DurationMs = Field(
-        default=100,
-        description="Shortest time between two refreshes of the shard map after requests have found it outdated.",
-    )
-    map_idle_ms: DurationMs = Field(
-        default=5_000,
-        description="The gateway switches to another coordinator after this long without a shard map update.",
     )
 
     mirror_source: OptionalAddressList = Field(
@@ -268,6 +251,12 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
         default=None,
         description="Name that the certificates of `mirror_source` must contain; unset: the host in their address.",
     )
+
+    deadline_default_ms: TimerMs = 5_000  # for requests whose client sets no deadline
+    keepalive_ms: TimerMs = 2_000  # a silent link to a storage node is pinged after this, and closed after twice this
+    connect_timeout_ms: TimerMs = 1_000  # after which a storage node counts as unreachable
+    map_refresh_min_ms: TimerMs = 100  # between two refreshes of a shard map that requests found outdated
+    map_idle_ms: TimerMs = 5_000  # without a shard map update, after which another coordinator is asked
 
     @model_validator(mode="after")
     def _source_is_usable(self) -> Self:

@@ -10,6 +10,7 @@ from flotta.local_cluster import LocalClusterError, look
 from flotta_runtime import path_checks
 from flotta_runtime.config.settings import Settings, TokenSettings
 from flotta_runtime.config.settings_load import Sources, plain, render_config
+from flotta_runtime.config.timers import settable_fields
 from flotta_runtime.errors import StartupError
 
 from flotta_server import held_upgrade, local_checks
@@ -91,7 +92,10 @@ def settings_text(effective: EffectiveSettings) -> str:
 
 def settings_json(effective: EffectiveSettings) -> str:
     services = {
-        service: {name: {"value": _json_value(value), "source": sources.origin(name)} for name, value in settings}
+        service: {
+            name: {"value": _json_value(getattr(settings, name)), "source": sources.origin(name)}
+            for name in settable_fields(type(settings))
+        }
         for service, (settings, sources) in effective.items()
     }
     return json.dumps(services, indent=2)

@@ -23,6 +23,7 @@ from flotta_runtime.config.setting_types import (
 )
 from flotta_runtime.config.settings import COORDINATORS, ProcessIdentity, TracedSettings
 from flotta_runtime.config.sizes import size_text
+from flotta_runtime.config.timers import TIMER, TimerMs
 from flotta_runtime.network.listening import wildcard_for
 from flotta_runtime.process.memory import available_bytes
 from flotta_runtime.security.loopback import host_of
@@ -132,10 +133,6 @@ class StorageSettings(TracedSettings):
         description="Maximum bytes of in-flight requests and unsent replies. Above that, the node refuses requests "
         "with RATE_LIMITED.",
     )
-    operation_timeout_ms: DurationMs = Field(default=5_000, description="Timeout for requests that have no deadline.")
-    operation_timeout_max_ms: DurationMs = Field(
-        default=60_000, description="Maximum timeout of a request, regardless of its deadline."
-    )
     history_bytes: SizeBytes = Field(
         default=HISTORY_BYTES,
         description="Memory for the recent changes of all shards, from which watches resume after an "
@@ -161,27 +158,11 @@ class StorageSettings(TracedSettings):
     heartbeat_ms: DurationMs = Field(
         default=500, description="This node sends a heartbeat to the coordinators at least this often."
     )
-    report_ms: DurationMs = Field(
-        default=5_000,
-        description="How often unchanged shards are reported to the coordinators again; changes go with the next "
-        "heartbeat. Sizes and rates are reported as often, and at least every 10 s.",
-    )
-    map_poll_ms: DurationMs = Field(
-        default=1_000, description="How often the shard map is fetched while no watch is open."
-    )
-    map_idle_ms: DurationMs = Field(
-        default=45_000,
-        description="If the coordinator sends no shard map update for this long, the node asks another one.",
-    )
-    duties_ms: DurationMs = Field(
-        default=200,
-        description="How often a shard's leader continues moves, and checks for expired rows to remove.",
-    )
     catch_up_entries: int = Field(
         default=256,
         ge=1,
         description="A new replica becomes a voter only once it is at most this many entries behind the leader, "
-        "not counting those of the last `duties_ms`.",
+        "not counting those of the last 200 ms.",
     )
     regatta_metrics: bool = Field(
         default=False,
@@ -192,12 +173,8 @@ class StorageSettings(TracedSettings):
         default=500,
         description="`flotta status` reports a node whose clock differs from most others by more than this.",
     )
-    tick_ms: DurationMs = Field(default=50, description="Length of a Raft tick; a heartbeat is two ticks.")
-    election_ticks: int = Field(
-        default=10,
-        ge=5,
-        le=1_000,
-        description="Ticks without a leader before a replica starts an election; randomised up to twice as many.",
+    tick_ms: DurationMs = Field(
+        default=50, description="Length of a Raft tick; a heartbeat is two ticks, and the election timeout 10 to 20."
     )
     apply_delay_ms: int = Field(
         default=20,
@@ -208,6 +185,14 @@ class StorageSettings(TracedSettings):
         "already. EVENTUAL reads can be up to twice this much older. Writes and STRONG reads are not delayed. "
         "A replica without readers may wait about 16 times as long, and catches up before a read.",
     )
+
+    operation_timeout_ms: TimerMs = 5_000  # for requests that have no deadline
+    operation_timeout_max_ms: TimerMs = 60_000  # for any request, regardless of its deadline
+    report_ms: TimerMs = 5_000  # between two reports of an unchanged shard, and of sizes and rates
+    map_poll_ms: TimerMs = 1_000  # between two fetches of the shard map while no watch is open
+    map_idle_ms: TimerMs = 45_000  # without a shard map update, after which another coordinator is asked
+    duties_ms: TimerMs = 200  # between two checks of a shard's leader for moves and expired rows
+    election_ticks: Annotated[int, Field(ge=5, le=1_000), TIMER] = 10  # without a leader; randomised up to double
 
     @classmethod
     def host_defaults(cls) -> dict[str, Any]:

@@ -163,7 +163,7 @@ async def monitored(folder, prometheus, labels, *, size=1, settings=None):
     settings = {
         "FLOTTA_COORDINATOR_TABLE_REPLICAS": str(size),
         # A new watch of the shard map counts as up from its first heartbeat on, so that interval is shortened too.
-        "FLOTTA_COORDINATOR_WATCH_HEARTBEAT_MS": str(prometheus.minute_s * 500),
+        "FLOTTA_TEST_COORDINATOR_WATCH_HEARTBEAT_MS": str(prometheus.minute_s * 500),
         **(settings or {}),
     }
     sizes = {"coordinators": size, "nodes": size, "shards": size, "gateways": min(size, 2)}

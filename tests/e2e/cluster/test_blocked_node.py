@@ -27,7 +27,7 @@ async def test_hanging_node_loses_its_leaders_and_is_reported(tmp_path: Path) ->
     os.mkfifo(fifo)
     (tmp_path / "sitecustomize.py").write_text(HANG_ON_SIGNAL.format(fifo=str(fifo)))
     variables = {"node-1": {"PYTHONPATH": str(tmp_path)}}
-    settings = {"FLOTTA_COORDINATOR_SETTLE_MS": "1000", "FLOTTA_COORDINATOR_DEAD_AFTER_MS": "4000"}
+    settings = {"FLOTTA_COORDINATOR_SETTLE_MS": "1000", "FLOTTA_TEST_COORDINATOR_DEAD_AFTER_MS": "4000"}
     async with running(
         tmp_path, coordinators=1, shards=SHARDS, gateways=1, variables=variables, settings=settings
     ) as cluster:

@@ -31,7 +31,7 @@ EXPIRING = set(list(ROWS)[::7])
 BATCH = 150
 PAGE = 60  # rows, so that a scan reads each shard in several steps
 REST_S = 0.2  # of a writer after each answer, and of a scan after each page
-HASTE = {**QUICK_PLANS, "FLOTTA_COORDINATOR_SUSPECT_AFTER_MS": "2000"}
+HASTE = {**QUICK_PLANS, "FLOTTA_TEST_COORDINATOR_SUSPECT_AFTER_MS": "2000"}
 
 
 class Chains:

@@ -34,7 +34,7 @@ from tests.harness.processes import process_pool
 ROOT = Path(__file__).resolve().parents[3]
 PROCESS_POOL: process_pool.ProcessPool | None = None
 """Where the members of clusters come from; None: each is started as operators start it."""
-QUICK_PLANS = {"FLOTTA_COORDINATOR_PLAN_EVERY_MS": "100", "FLOTTA_STORAGE_DUTIES_MS": "100"}
+QUICK_PLANS = {"FLOTTA_TEST_COORDINATOR_PLAN_EVERY_MS": "100", "FLOTTA_TEST_STORAGE_DUTIES_MS": "100"}
 """Settings with which the steps of moves, splits and merges follow each other without long waits."""
 
 

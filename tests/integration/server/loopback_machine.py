@@ -12,7 +12,7 @@ from flotta import Client
 from scripts.free_ports import free_base_port
 from tests.harness.waiting import wait_until
 
-SETTINGS = "coordinator.settle_ms = 200\ncoordinator.plan_every_ms = 200\nstorage.memory_bytes = '80MiB'\n"
+SETTINGS = "coordinator.settle_ms = 200\nstorage.memory_bytes = '80MiB'\n"
 FLOTTA = (sys.executable, "-m", "flotta")
 TIMEOUT_S = 90
 
@@ -27,6 +27,7 @@ class LoopbackMachine:
         self.join_file = self.data / "join-file"
         self.process: subprocess.Popen[bytes] | None = None
         self._environ = {"PATH": os.environ["PATH"], "HOME": str(folder), "FLOTTA_DATA": str(self.data)}
+        self._environ["FLOTTA_TEST_COORDINATOR_PLAN_EVERY_MS"] = "200"
         self.data.mkdir()
         (self.data / "settings.toml").write_text(SETTINGS)
 

@@ -24,11 +24,16 @@ from tests.harness.processes import forks
 VALUES: dict[str, Any] = {
     "coordinators": {
         "replicas": 1,
-        "settings": {"suspect_after_ms": 1000, "dead_after_ms": 2000, "settle_ms": 500, "plan_every_ms": 200},
+        "settings": {"settle_ms": 500},
     },
     "storage": {"memoryMiB": 1024, "settings": {"disk_reserve_bytes": "1MiB"}},
     "shards": {"count": 2},
     "tls": {"existingSecret": "certificate", "clientCertificates": True},
+}
+TIMERS = {
+    "FLOTTA_TEST_COORDINATOR_SUSPECT_AFTER_MS": "1000",
+    "FLOTTA_TEST_COORDINATOR_DEAD_AFTER_MS": "2000",
+    "FLOTTA_TEST_COORDINATOR_PLAN_EVERY_MS": "200",
 }
 
 
@@ -78,7 +83,7 @@ class Pods:
         with (self.folder / f"{pod}.log").open("ab") as log:
             self.processes[pod] = subprocess.Popen(
                 words,
-                env={**environ, "PATH": forks.path(forks.SERVICES), "POD_NAME": pod, "ZONE": ""},
+                env={**environ, **TIMERS, "PATH": forks.path(forks.SERVICES), "POD_NAME": pod, "ZONE": ""},
                 stdout=log,
                 stderr=log,
                 cwd=self.folder,

@@ -39,7 +39,7 @@ async def test_puts_resume_after_expiry_frees_the_disks(tmp_path):
         "FLOTTA_COORDINATOR_SHARDS_MAX": "2",
         "FLOTTA_COORDINATOR_GROW_AFTER_MS": "1000",
         "FLOTTA_COORDINATOR_SETTLE_MS": "1000",
-        "FLOTTA_STORAGE_REPORT_MS": "1000",
+        "FLOTTA_TEST_STORAGE_REPORT_MS": "1000",
     }
     with ExitStack() as disks:
         for node in NODES:

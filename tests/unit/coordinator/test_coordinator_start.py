@@ -46,9 +46,8 @@ def test_coordinator_binds_the_port_of_its_own_address() -> None:
         (("--peers", "coordinator-1=h"), "must be host:port"),
         (("--peers", "coordinator-1=h:99999"), "bad port"),
         (("--peers", "coordinator-1"), "must be id=host:port"),
-        (("--suspect-after-ms", "10000"), "must be less than dead_after_ms"),
-        (("--liveness-check-ms", "2000"), "must be at most half of suspect_after_ms"),
-        (("--raft-heartbeat-ms", "900"), "must be at most a third of election_timeout_ms"),
+        (("--suspect-after-ms", "10000"), "suspect_after_ms is no longer a setting, and is always 3000"),
+        (("--election-timeout-ms", "599"), "election_timeout_ms 599 must be at least 600"),
     ],
 )
 def test_invalid_settings_give_a_one_sentence_error(argv: tuple[str, ...], sentence: str) -> None:

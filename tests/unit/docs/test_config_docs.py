@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from flotta_runtime.config.settings import Settings
 from flotta_runtime.config.settings_load import variables
+from flotta_runtime.config.timers import settable_fields
 
 ROOT = Path(__file__).resolve().parents[3]
 spec = importlib.util.spec_from_file_location("gen_config_docs", ROOT / "scripts" / "gen_config_docs.py")
@@ -29,7 +30,7 @@ def test_the_page_is_up_to_date() -> None:
 
 @pytest.mark.parametrize("settings", settings_classes(), ids=lambda found: str(found.service))
 def test_every_field_is_described(settings: type[Settings]) -> None:
-    assert [name for name, info in settings.model_fields.items() if not info.description] == []
+    assert [name for name, info in settable_fields(settings).items() if not info.description] == []
 
 
 @pytest.mark.parametrize("settings", settings_classes(), ids=lambda found: str(found.service))

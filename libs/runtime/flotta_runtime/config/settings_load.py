@@ -29,6 +29,7 @@ from flotta_runtime.config.flag_actions import StoreOnce, SwitchOnce
 from flotta_runtime.config.setting_types import DURATION, SIZE
 from flotta_runtime.config.sizes import size_text
 from flotta_runtime.config.texts import read_toml
+from flotta_runtime.config.timers import settable_fields, timer_names, timers_of_tests
 from flotta_runtime.release import release
 
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ class Sources:
     file: dict[str, Any] = field(default_factory=dict)
     file_path: str = ""
     file_origins: dict[str, str] = field(default_factory=dict)  # for values that a supervisor adds to the file's
+    timers_of_tests: dict[str, str] = field(default_factory=dict)
     print_config: bool = False
 
     def merged(self) -> dict[str, Any]:
@@ -92,7 +94,7 @@ def gather(
     parser = _parser(cls)
     parsed = vars(parser.parse_known_args(list(argv))[0] if skips_unknown else parser.parse_args(list(argv)))
     config = parsed.pop("config") or environ.get(f"FLOTTA_{cls.service.upper()}_CONFIG")
-    sources = Sources(print_config=parsed.pop("print_config"))
+    sources = Sources(timers_of_tests=timers_of_tests(cls, environ), print_config=parsed.pop("print_config"))
     sources.flags = {name: value for name, value in parsed.items() if value is not None}
     for name in cls.model_fields:
         for variable in variables(cls, name):
@@ -120,8 +122,9 @@ def _read_file(cls: type[Settings], path: Path) -> dict[str, Any]:
 def require_known(cls: type[Settings], keys: Iterable[str], path: Path) -> None:
     for key in keys:
         if key not in cls.model_fields:
-            near = difflib.get_close_matches(key, cls.model_fields, n=1)
-            hint = f"; did you mean {near[0]!r}?" if near else f"; the keys are {', '.join(sorted(cls.model_fields))}"
+            known = sorted(settable_fields(cls))
+            near = difflib.get_close_matches(key, known, n=1)
+            hint = f"; did you mean {near[0]!r}?" if near else f"; the keys are {', '.join(known)}"
             raise SettingsError(f"{path}: unknown key {key!r}{hint}", key)
 
 
@@ -150,7 +153,9 @@ def _parser(cls: type[Settings]) -> argparse.ArgumentParser:
         help="TOML file with settings; keys are the flag names, with _ instead of -",
     )
     parser.add_argument("--print-config", action="store_true", help="print the effective settings and exit")
-    for name, info in cls.model_fields.items():
+    for name in timer_names(cls):  # so that `validate` can say why they are refused
+        parser.add_argument(flag(name), dest=name, help=argparse.SUPPRESS)
+    for name, info in settable_fields(cls).items():
         text = f"{info.description or ''} [{default_text(info)}; {', '.join(variables(cls, name))}]".replace("%", "%%")
         if info.annotation is bool:
             parser.add_argument(flag(name), dest=name, action=SwitchOnce, default=None, help=text)
@@ -225,7 +230,7 @@ def explain(error: ValidationError, sources: Sources) -> str:
 def render_config(settings: Settings, sources: Sources) -> str:
     """The effective settings as TOML, each with its source. Unset values and secrets are comments."""
     lines = []
-    for name, info in type(settings).model_fields.items():
+    for name, info in settable_fields(type(settings)).items():
         value = getattr(settings, name)
         comment = f"  # {sources.origin(name)}"
         if value is None:
@@ -288,7 +293,7 @@ def _salvage(cls: type[S], argv: Sequence[str], environ: Mapping[str, str]) -> t
     if any(difflib.get_close_matches(word, essential, cutoff=0.7) for word in flags):
         return None
     values = _values(cls, sources)
-    invalid: list[str] = []
+    invalid = _given_timers(cls, sources)
     while not sources.print_config:
         try:
             return cls(**values), [*invalid, *flags]
@@ -315,15 +320,26 @@ def _load(cls: type[S], argv: Sequence[str], environ: Mapping[str, str]) -> tupl
 
 def _values(cls: type[Settings], sources: Sources) -> dict[str, Any]:
     """Durations become text, so that a number in a TOML file needs a unit like one in a flag."""
-    values = cls.host_defaults() | sources.merged()
+    given = {name: value for name, value in sources.merged().items() if name not in timer_names(cls)}
+    values = cls.host_defaults() | given | sources.timers_of_tests
     for name, info in cls.model_fields.items():
         if name in values and DURATION in info.metadata:
             values[name] = str(values[name])
     return values
 
 
+def _given_timers(cls: type[Settings], sources: Sources) -> list[str]:
+    return [name for name in timer_names(cls) if name in sources.merged()]
+
+
 def validate(cls: type[S], sources: Sources) -> S:
     """Raises SettingsError."""
+    if timers := _given_timers(cls, sources):
+        name, *others = timers
+        fixed = cls.model_fields[name].default
+        also = f", and also {', '.join(others)}" if others else ""
+        text = f"{name} is no longer a setting, and is always {fixed}: remove it (from {sources.origin(name)}){also}"
+        raise SettingsError(text, name)
     try:
         return cls(**_values(cls, sources))
     except ValidationError as error:
