@@ -22,7 +22,8 @@ COPY clients clients
 RUN /build/venv/bin/pip wheel --quiet --wheel-dir /wheels --constraint constraints.txt --find-links /build/native ".[server,s3,tracing]"
 
 FROM scratch AS host
-COPY dist/wheels /wheels
+# Without BuildKit, every stage is built, so this must also work without wheels. One of its sources has to exist.
+COPY LICENSE dist/wheels/*.whl /wheels/
 
 FROM ${WHEELS} AS wheels
 
