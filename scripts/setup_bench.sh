@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs what the benchmark compares with: PostgreSQL, etcd and Redis (Debian), and asyncpg, Procrastinate, redis-py
-# and PySyncObj; its load generators: h2load (Debian) and ghz (go install); and its profilers: perf (Debian) and py-spy.
+# Installs what the benchmark compares with: PostgreSQL, etcd and Redis (Debian), and asyncpg, Procrastinate and
+# redis-py; and its load generators: h2load (Debian) and ghz (go install).
 # Python packages go into the virtual environment. --page omits ghz, which `make bench-page` does not need.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -9,7 +9,6 @@ want() { command -v "$1" >/dev/null 2>&1 || packages+=("$2"); }
 want etcd etcd-server
 want redis-server redis-server
 want h2load nghttp2-client
-want perf linux-perf
 compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || want postgres postgresql
 if [ ${#packages[@]} -gt 0 ]; then
     if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null 2>&1; then
@@ -21,6 +20,6 @@ if [ ${#packages[@]} -gt 0 ]; then
 fi
 [ "${1:-}" = --page ] || scripts/go_tools.sh ghz
 if [ -x .venv/bin/python ]; then
-    .venv/bin/python -m pip install --quiet --disable-pip-version-check asyncpg==0.32.0 py-spy==0.4.3 pysyncobj==0.3.17 redis==8.2.1 \
+    .venv/bin/python -m pip install --quiet --disable-pip-version-check asyncpg==0.32.0 redis==8.2.1 \
         procrastinate==3.10.0 'psycopg[binary]==3.3.11'
 fi
