@@ -14,7 +14,8 @@ from unittest import mock
 import pytest
 from flotta_admin.backups.archiver import archiver, backup_schedule, following, rounds
 from flotta_admin.cluster import presence
-from flotta_backup.stores.store import FolderStore, NewFile
+from flotta_backup.format.folder_modes import NewFile
+from flotta_backup.stores.store import FolderStore
 from flotta_runtime.rpc.map_watch import MapWatch
 from flotta_storage.upkeep.leader_duties import LeaderDuties
 

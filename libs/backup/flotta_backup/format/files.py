@@ -11,7 +11,7 @@ import hashlib
 import os
 import shutil
 import zlib
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -23,7 +23,7 @@ from flotta_runtime.saved_rows import RowReader, SavedRow
 from flotta_runtime.system import sync_directory, sync_file
 
 from flotta_backup.format import armada_manifest
-from flotta_backup.format.folder_modes import make_directory, make_file
+from flotta_backup.format.folder_modes import FolderFile, NewFile, make_directory, make_file
 from flotta_backup.format.manifest import (
     MANIFEST_BYTES_MAX,
     MANIFEST_FILE,
@@ -40,6 +40,9 @@ SAMPLE_BYTES: Final = 64 << 10
 READ_BYTES: Final = 256 << 10
 MADE_FILE: Final = "made-for-a-restore"
 """Marks a backup as made by a restore rather than by an operator, and records what it lacks."""
+
+RowTarget = Path | Callable[[], NewFile]
+"""A path, or a function that begins a file in a store."""
 
 
 class BackupCorrupt(PreconditionFailed):
@@ -58,10 +61,14 @@ class FileCorrupt(BackupCorrupt):
 
 
 class RowFile:
-    """The file of one shard's rows, while a backup writes it."""
+    """The file of one shard's rows, while a backup writes it. It appears only with `finish`."""
 
-    def __init__(self, path: Path) -> None:
-        self._file = make_file(path)
+    def __init__(self, target: RowTarget) -> None:
+        self._target = target
+        self._begin()
+
+    def _begin(self) -> None:
+        self._file = FolderFile(self._target) if isinstance(self._target, Path) else self._target()
         self._hash = hashlib.sha256()
         self.file_bytes = 0
         self.write(FIRST_LINE)
@@ -73,21 +80,17 @@ class RowFile:
 
     def begin_again(self) -> None:
         """Remove all rows."""
-        self._file.seek(0)
-        self._file.truncate()
-        self._hash = hashlib.sha256()
-        self.file_bytes = 0
-        self.write(FIRST_LINE)
+        if self.file_bytes > len(FIRST_LINE):
+            self.close()
+            self._begin()
 
     def finish(self) -> str:
-        """Put the file on disk; returns its SHA-256."""
-        self._file.flush()
-        sync_file(self._file.fileno())
-        self._file.close()
+        """Make the file durable; returns its SHA-256."""
+        self._file.finish()
         return self._hash.hexdigest()
 
     def close(self) -> None:
-        self._file.close()
+        self._file.__exit__(None, None, None)
 
 
 def partial(directory: Path) -> Path:

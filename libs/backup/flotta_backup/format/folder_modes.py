@@ -6,17 +6,71 @@ otherwise that of the process. Everything here blocks.
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import threading
 from pathlib import Path
-from typing import BinaryIO, Final
+from types import TracebackType
+from typing import BinaryIO, Final, Protocol, Self
 
 from flotta_runtime import path_checks
+from flotta_runtime.system import sync_directory, sync_file
+
+from flotta_backup.format.manifest import PARTIAL
 
 FOLDER_BITS: Final = 0o770
 FILE_BITS: Final = 0o660
 _umask_lock = threading.Lock()
+
+
+class NewFile(Protocol):
+    """A file that is being written. Leaving its context without `finish` discards it."""
+
+    def write(self, piece: bytes) -> None: ...
+
+    def finish(self) -> None:
+        """Let the file appear. It is durable on return."""
+
+    def __enter__(self) -> Self: ...
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
+    ) -> None: ...
+
+
+class FolderFile:
+    """A `NewFile` in an existing folder."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._growing = path.with_name(path.name + PARTIAL)
+        if path_checks.exists(path):
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
+        self._file = make_file(self._growing)  # fails while another writer has this file
+
+    def write(self, piece: bytes) -> None:
+        self._file.write(piece)
+
+    def finish(self) -> None:
+        self._file.flush()
+        sync_file(self._file.fileno())
+        self._file.close()
+        self._growing.rename(self._path)
+        try:
+            sync_directory(self._path.parent)
+        except OSError:
+            self._path.unlink(missing_ok=True)  # it may not be durable
+            raise
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+        try:
+            self._file.close()
+        finally:
+            self._growing.unlink(missing_ok=True)
 
 
 def make_directory(path: Path) -> None:

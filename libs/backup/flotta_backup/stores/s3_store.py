@@ -23,9 +23,10 @@ from flotta_runtime.library_errors import S3Error, parse_s3_error, system_error_
 from obstore import store as stores
 from obstore.exceptions import BaseError
 
+from flotta_backup.format.folder_modes import NewFile
 from flotta_backup.stores.places import S3Place
 from flotta_backup.stores.s3_settings import S3Settings
-from flotta_backup.stores.store import NewFile, StoredFile, StoreFailed
+from flotta_backup.stores.store import StoredFile, StoreFailed
 
 if TYPE_CHECKING:
     from obstore import WritableFile

@@ -13,15 +13,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from threading import Lock
-from types import TracebackType
-from typing import Protocol, Self
+from typing import Protocol
 
 from flotta_cluster.errors import ServiceError
 from flotta_runtime import path_checks
-from flotta_runtime.system import sync_directory, sync_file
+from flotta_runtime.system import sync_directory
 
 from flotta_backup.format.files import READ_BYTES
-from flotta_backup.format.folder_modes import make_directory, make_file
+from flotta_backup.format.folder_modes import FolderFile, NewFile, make_directory
 from flotta_backup.format.manifest import PARTIAL
 
 
@@ -40,21 +39,6 @@ class StoreFailed(OSError):
     def __init__(self, number: int, text: str, summary: str = "its store is unreachable or refuses access") -> None:
         super().__init__(number, text)
         self.summary = summary
-
-
-class NewFile(Protocol):
-    """A file that is being written. Leaving its context without `finish` discards it."""
-
-    def write(self, piece: bytes) -> None: ...
-
-    def finish(self) -> None:
-        """Let the file appear. It is durable on return."""
-
-    def __enter__(self) -> Self: ...
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
-    ) -> None: ...
 
 
 class Store(Protocol):
@@ -118,8 +102,15 @@ class FolderStore:
 
     def new(self, name: str) -> NewFile:
         self._check_folder()
+        path = self._folder / name
         with self._folders:
-            return _FolderFile(self._folder / name)
+            missing = [parent for parent in (path.parent, *path.parent.parents) if not path_checks.is_dir(parent)]
+            if missing:
+                with suppress(FileExistsError):  # another process has made it
+                    make_directory(path.parent)
+            for created in missing:
+                sync_directory(created.parent)
+            return FolderFile(path)
 
     def remove(self, names: Iterable[str]) -> None:
         for name in names:
@@ -160,46 +151,6 @@ def _inside(folder: Path) -> list[Path]:
         return list(folder.iterdir())
     except FileNotFoundError:
         return []
-
-
-class _FolderFile:
-    """A file that is being written to a folder."""
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._growing = path.with_name(path.name + PARTIAL)
-        if path_checks.exists(path):
-            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
-        missing = [parent for parent in (path.parent, *path.parent.parents) if not path_checks.is_dir(parent)]
-        if missing:
-            with suppress(FileExistsError):  # another process has made it
-                make_directory(path.parent)
-        for created in missing:
-            sync_directory(created.parent)
-        self._file = make_file(self._growing)  # fails while another writer has this file
-
-    def write(self, piece: bytes) -> None:
-        self._file.write(piece)
-
-    def finish(self) -> None:
-        self._file.flush()
-        sync_file(self._file.fileno())
-        self._file.close()
-        self._growing.rename(self._path)
-        try:
-            sync_directory(self._path.parent)
-        except OSError:
-            self._path.unlink(missing_ok=True)  # it may not be durable
-            raise
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        try:
-            self._file.close()
-        finally:
-            self._growing.unlink(missing_ok=True)
 
 
 def first_error(error: BaseException) -> BaseException:

@@ -9,9 +9,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from typing import Any, Final, TypeVar
 
 import grpc.aio
+from flotta_backup.format.files import RowFile, RowTarget
+from flotta_backup.format.from_cluster import saved_shard
+from flotta_backup.format.manifest import ShardFile
 from flotta_cluster.backoff import backoff
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import (
@@ -29,10 +33,12 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.storage_pb2_grpc import BackupsStub, ShardsStub
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.resource_scope import ResourceScope
 from flotta_runtime.rpc.server import Channels, Dial
 from flotta_runtime.security.method_access import CHECKS_CREDENTIALS
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.operations.operation import run_to_completion
 
 T = TypeVar("T")
 IDLE_TIMEOUT_S: Final = 60.0
@@ -197,6 +203,27 @@ async def _translated(work: Awaitable[T]) -> T:
         return await work
     except grpc.aio.AioRpcError as failure:
         raise from_rpc_error(failure) from failure
+
+
+async def save_shard(
+    client: ShardClient,
+    shard: coordinator_pb2.ShardRecord,
+    target: RowTarget,
+    on_head: Callable[[pb.DumpHead], None] = lambda _: None,
+    witness: Callable[[str], pb.TermPoint | None] = lambda _: None,
+) -> tuple[ShardFile, pb.DumpHead]:
+    """Dump a shard into a file of a backup or an archive."""
+    with ResourceScope() as scope:
+        file = await asyncio.to_thread(scope.open, lambda: closing(RowFile(target)))
+        head, end = await client.dump(
+            shard.shard_id,
+            lambda: asyncio.to_thread(scope.run, file.begin_again),
+            lambda piece: asyncio.to_thread(scope.run, file.write, piece),
+            on_head,
+            witness,
+        )
+        sha256 = await run_to_completion(asyncio.to_thread(scope.run, file.finish))
+    return saved_shard(shard, head, end, file.file_bytes, sha256), head
 
 
 async def _read(

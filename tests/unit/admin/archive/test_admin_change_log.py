@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 from flotta_admin.backups.archiver.change_log import ChangeLog
+from flotta_backup.format.folder_modes import NewFile
 from flotta_backup.format.frames import block_of, frames_in
 from flotta_backup.format.names import ChangesName, parse
 from flotta_backup.pitr.reading import ArchiveReader, summary_of
-from flotta_backup.stores.store import FolderStore, NewFile
+from flotta_backup.stores.store import FolderStore
 from flotta_proto.flotta.archive_pb2 import Block, Catalog, ShardBlock
 
 

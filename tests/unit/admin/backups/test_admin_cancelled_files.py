@@ -8,7 +8,7 @@ import pytest
 from flotta_admin.backups.archiver.full_backup import FullBackup
 from flotta_admin.backups.saving import backup
 from flotta_admin.operations.operation import in_steps
-from flotta_backup.format import files
+from flotta_backup.format import files, folder_modes
 from flotta_backup.format.names import FullBackupName
 from flotta_backup.stores import store
 from flotta_proto.kvdb.coordinator_pb2 import ShardRecord
@@ -53,7 +53,7 @@ async def test_file_is_closed(work, tmp_path, monkeypatch):
         return opened[-1]
 
     monkeypatch.setattr(files, "make_file", make_file)
-    monkeypatch.setattr(store, "make_file", make_file)
+    monkeypatch.setattr(folder_modes, "make_file", make_file)
     task = asyncio.create_task(work(tmp_path))
     await until(lambda: opened)
     task.cancel()

@@ -11,26 +11,23 @@ no longer know whether they took part in such transactions, so their tables coun
 from __future__ import annotations
 
 import asyncio
-import hashlib
 from collections.abc import Awaitable, Callable, Collection
-from contextlib import closing
+from functools import partial
 from itertools import groupby
 from typing import Final
 
-from flotta_backup.format.files import FIRST_LINE
-from flotta_backup.format.from_cluster import build_manifest, owners_of, saved_shard
+from flotta_backup.format.from_cluster import build_manifest, owners_of
 from flotta_backup.format.manifest import Manifest, ShardFile, encode, file_of
 from flotta_backup.format.names import FullBackupName
-from flotta_backup.stores.store import NewFile, Store, reason
-from flotta_cluster.errors import ServiceError, Unavailable
+from flotta_backup.stores.store import Store, reason
+from flotta_cluster.errors import ServiceError
 from flotta_cluster.hashing import table_of
 from flotta_cluster.tables.table_records import chosen_tables, is_dropping, shards_of, tables_of
 from flotta_proto.flotta.storage_pb2 import ChangesWanted, DumpHead, TermPoint
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, ShardRecord, TableRecord
-from flotta_runtime.resource_scope import ResourceScope
 
 from flotta_admin.backups.archiver.clock import ArchiveClock
-from flotta_admin.backups.shard_client import ShardClient, ShardGone
+from flotta_admin.backups.shard_client import ShardClient, ShardGone, save_shard
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.operations.operation import run_to_completion
 
@@ -170,60 +167,16 @@ class FullBackup:
         return [task.result() for task in saving]
 
     async def _save(self, name: FullBackupName, shard: ShardRecord) -> ShardFile:
+        new = partial(self._store.new, f"{name}/{file_of(shard.shard_id)}")
         async with self._slots:
-            with ResourceScope() as scope:
-                file = scope.open(closing, _RowFile(self._store, f"{name}/{file_of(shard.shard_id)}"))
-                head, end = await self._client.dump(
-                    shard.shard_id,
-                    lambda: asyncio.to_thread(scope.run, file.begin),
-                    lambda piece: asyncio.to_thread(scope.run, file.write, piece),
-                    self._on_head,
-                    self._witness_of,
-                )
-                sha256 = await run_to_completion(asyncio.to_thread(scope.run, file.finish))
+            file, head = await save_shard(self._client, shard, new, self._on_head, self._witness_of)
         self._has_transactions |= head.cross_shard_revision > 0
-        return saved_shard(shard, head, end, file.file_bytes, sha256)
+        return file
 
     def _complete(self, name: FullBackupName, manifest: Manifest) -> None:
         with self._store.new(name.manifest) as file:
             file.write(encode(manifest))
             file.finish()
-
-
-class _RowFile:
-    """The file of one shard. Its methods block."""
-
-    def __init__(self, store: Store, name: str) -> None:
-        self._store = store
-        self._name = name
-        self._file: NewFile | None = None
-        self._hash = hashlib.sha256()
-        self.file_bytes = 0
-
-    def begin(self) -> None:
-        """Begin the file, or begin it again."""
-        self.close()
-        self._file = self._store.new(self._name)
-        self._hash = hashlib.sha256()
-        self.file_bytes = 0
-        self.write(FIRST_LINE)
-
-    def write(self, piece: bytes) -> None:
-        if self._file is None:
-            raise Unavailable("the backup has ended")
-        self._file.write(piece)
-        self._hash.update(piece)
-        self.file_bytes += len(piece)
-
-    def finish(self) -> str:
-        if self._file is not None:
-            self._file.finish()
-        return self._hash.hexdigest()
-
-    def close(self) -> None:
-        if self._file is not None:
-            self._file.__exit__(None, None, None)
-            self._file = None
 
 
 def _merged_tables(state: ClusterState) -> set[str]:

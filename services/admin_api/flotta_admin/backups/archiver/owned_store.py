@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Final
 
+from flotta_backup.format.folder_modes import NewFile
 from flotta_backup.pitr.histories import Histories
 from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.pitr.timeline import NEVER
-from flotta_backup.stores.store import NewFile, Store, StoredFile
+from flotta_backup.stores.store import Store, StoredFile
 
 _UNCHECKED: Final = object()
 

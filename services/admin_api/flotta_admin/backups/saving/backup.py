@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import closing
 from pathlib import Path
 from typing import Final
 
 from flotta_backup.format import files
 from flotta_backup.format.armada import Packing
-from flotta_backup.format.from_cluster import build_manifest, owners_of, saved_shard
+from flotta_backup.format.from_cluster import build_manifest, owners_of
 from flotta_backup.format.manifest import Manifest, ShardFile, encode, file_of
 from flotta_backup.format.names import ShardKey
 from flotta_backup.stores.store import reason
@@ -28,12 +27,11 @@ from flotta_cluster.text_format import duration, name_some
 from flotta_proto.flotta.storage_pb2 import DumpHead
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_runtime.clock import Clock
-from flotta_runtime.resource_scope import ResourceScope
 
 from flotta_admin.backups.saving import old_backups
 from flotta_admin.backups.saving.retention import OldBackup, is_same_series, outdated
 from flotta_admin.backups.saving.whole_transactions import WholeTransactions
-from flotta_admin.backups.shard_client import ShardClient, ShardGone
+from flotta_admin.backups.shard_client import ShardClient, ShardGone, save_shard
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.operations.operation import RunningOperation, in_steps, run_to_completion
 from flotta_admin.settings import SHORT_KEEP_MS
@@ -257,21 +255,12 @@ async def _save(
 ) -> tuple[ShardFile, DumpHead] | None:
     """Save one shard; None if it does not exist any more."""
     async with slots:
-        with ResourceScope() as scope:
-            path = growing / file_of(shard.shard_id)
-            file = await asyncio.to_thread(scope.open, lambda: closing(files.RowFile(path)))
-            try:
-                head, end = await client.dump(
-                    shard.shard_id,
-                    lambda: asyncio.to_thread(scope.run, file.begin_again),
-                    lambda piece: asyncio.to_thread(scope.run, file.write, piece),
-                )
-            except ShardGone:
-                operation.done += 1
-                return None
-            sha256 = await asyncio.to_thread(scope.run, file.finish)
+        try:
+            saved = await save_shard(client, shard, growing / file_of(shard.shard_id))
+        except ShardGone:
+            saved = None
     operation.done += 1
-    return saved_shard(shard, head, end, file.file_bytes, sha256), head
+    return saved
 
 
 def _describe_gaps(dropped: Sequence[str], unfinished: Sequence[str], being_copied: Sequence[str]) -> str:
