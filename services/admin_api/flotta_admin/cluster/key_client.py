@@ -3,6 +3,7 @@
 Invariants:
 - Without a token the gateway gets a request of `anonymous`. The internal token never goes to a gateway.
 - A gateway that does not answer is followed by the next one. A write has a request id, so it is done once.
+- Each request names this cluster, so that the gateway of another one refuses it. The SDK's connections do not.
 - A write with an error other than Timeout was certainly not done.
 - At most `VALUES_MAX` whole values are on their way, because each may have 16 MiB.
 """
@@ -10,14 +11,17 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
 import grpc.aio
+from flotta._core.messages import ERRORS as SDK_ERRORS
+from flotta.errors import FlottaError, UnavailableError
+from flotta.transport.methods import Method, service
 from flotta_cluster import errors
-from flotta_cluster.error_info import ErrorInfo, ErrorReason
+from flotta_cluster.error_info import Effect, ErrorInfo, ErrorReason
 from flotta_cluster.errors import ServiceError, Timeout, Unavailable, VersionMismatch
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.hashing import has_tags
@@ -25,13 +29,8 @@ from flotta_cluster.indexes.definitions import statuses_in
 from flotta_cluster.older_peers import info_of
 from flotta_cluster.tables.table_lists import has_hidden_tables
 from flotta_cluster.tables.table_names import table_name_fault
-from flotta_proto.flotta import indexes_pb2, kv_pb2, kv_tables_pb2, tables_pb2, txn_pb2
-from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub, IndexQueriesStub
-from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta import indexes_pb2, kv_pb2, kv_tables_pb2, queue_stats_pb2, tables_pb2, txn_pb2
 from flotta_proto.flotta.queue_stats_pb2 import ListQueuesRequest, ListQueuesResponse
-from flotta_proto.flotta.queue_stats_pb2_grpc import QueueStatisticsStub
-from flotta_proto.flotta.tables_pb2_grpc import TablesStub
-from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_runtime.rpc.server import Channels, Dial
 from flotta_runtime.security.credentials import HEADER
@@ -46,6 +45,12 @@ BYTES_PER_S: Final = 1 << 20  # large requests get so much more time
 KNOWN_S: Final = 5.0  # how long a list of gateways is used
 LIST_S: Final = 1.0  # longest wait for a new list, if there is an old one
 
+_KV: Final = service(kv_tables_pb2, "Kv")
+_TABLES: Final = service(tables_pb2, "Tables")
+_TRANSACTIONS: Final = service(txn_pb2, "Transactions")
+_INDEXES: Final = service(indexes_pb2, "Indexes")
+_QUERIES: Final = service(indexes_pb2, "IndexQueries")
+_QUEUES: Final = service(queue_stats_pb2, "QueueStatistics")
 _ERRORS: Final[dict[int, type[ServiceError]]] = {
     pb.Status.INVALID_ARGUMENT: errors.InvalidArgument,
     pb.Status.ALREADY_EXISTS: VersionMismatch,  # a create expects the key not to exist
@@ -89,7 +94,7 @@ class KeyClient:
     async def tables(self, token: str) -> ReadableTables:
         """The tables that the holder of the token may read, without those of namespaces."""
         request = tables_pb2.ListTablesRequest()
-        listed: tables_pb2.ListTablesResponse = await self._send(token, TablesStub, "List", request)
+        listed: tables_pb2.ListTablesResponse = await self.send(token, _TABLES["List"], request)
         tables = [table for table in listed.tables if not table_name_fault(table.name)]
         with_tags = [table.name for table in tables if has_tags(table.table_id)]
         return ReadableTables([table.name for table in tables], with_tags, has_hidden_tables(listed))
@@ -106,7 +111,7 @@ class KeyClient:
                 prefix=prefix, keys_only=keys_only, limit=rows - len(entries), page_token=page_token
             )
             request = kv_tables_pb2.ScanRequest(table=table, scan=scan)
-            answer: kv_pb2.ScanResponse = await self._send(token, KvStub, "Scan", request)
+            answer: kv_pb2.ScanResponse = await self.send(token, _KV["Scan"], request)
             _raise_unless_ok(answer.status)
             entries += answer.entries
             page_token = answer.next_page_token
@@ -118,32 +123,19 @@ class KeyClient:
     ) -> tuple[list[pb.KeyValue], bool]:
         """Up to `rows` rows of a range within one tag, and whether more follow."""
         step = txn_pb2.GetStep(key=start, range_end=end, limit=rows)
-        (result,) = await self._read(token, table, [step])
-        return list(result.rows), result.more
-
-    async def rows_at(self, token: str, table: str, keys: Iterable[bytes]) -> dict[bytes, pb.KeyValue]:
-        """The rows that exist, by key. The keys must have one tag, and small values."""
-        steps = [txn_pb2.GetStep(key=key) for key in dict.fromkeys(keys)]
-        if not steps:
-            return {}
-        results = await self._read(token, table, steps)
-        return {row.key: row for result in results for row in result.rows}
-
-    async def _read(self, token: str, table: str, gets: list[txn_pb2.GetStep]) -> Sequence[txn_pb2.StepResult]:
-        txn = txn_pb2.Txn(success=[txn_pb2.Step(get=get) for get in gets])
-        request = txn_pb2.CommitRequest(table=table, txn=txn)
-        answer: txn_pb2.CommitResponse = await self._send(token, TransactionsStub, "Commit", request)
+        request = txn_pb2.CommitRequest(table=table, txn=txn_pb2.Txn(success=[txn_pb2.Step(get=step)]))
+        answer: txn_pb2.CommitResponse = await self.send(token, _TRANSACTIONS["Commit"], request)
         _raise_unless_ok(answer.status)
-        return answer.results
+        return list(answer.results[0].rows), answer.results[0].more
 
     async def indexes(self, token: str, table: str) -> list[indexes_pb2.IndexStatus]:
         """In the order of their names."""
-        listed = await self._send(token, IndexesStub, "List", indexes_pb2.ListIndexesRequest(table=table))
+        listed = await self.send(token, _INDEXES["List"], indexes_pb2.ListIndexesRequest(table=table))
         return statuses_in(listed)
 
     async def query(self, token: str, query: indexes_pb2.QueryRequest) -> kv_pb2.ScanResponse:
         """One page of an index."""
-        answer: kv_pb2.ScanResponse = await self._send(token, IndexQueriesStub, "Query", query)
+        answer: kv_pb2.ScanResponse = await self.send(token, _QUERIES["Query"], query)
         _raise_unless_ok(answer.status)
         return answer
 
@@ -151,21 +143,21 @@ class KeyClient:
         self, token: str, table: str, name: str = "", page_token: bytes = b"", count_max: int = 0
     ) -> ListQueuesResponse:
         request = ListQueuesRequest(table=table, queue=name, page_token=page_token, count_max=count_max)
-        answer: ListQueuesResponse = await self._send(token, QueueStatisticsStub, "List", request)
+        answer: ListQueuesResponse = await self.send(token, _QUEUES["List"], request)
         _raise_unless_ok(answer.status)
         return answer
 
     async def queue_shard(self, token: str, table: str, name: str) -> ListQueuesResponse:
         """The time and the release level of a queue's shard."""
         request = ListQueuesRequest(table=table, queue=name, count_max=1, time_only=True)
-        answer: ListQueuesResponse = await self._send(token, QueueStatisticsStub, "List", request)
+        answer: ListQueuesResponse = await self.send(token, _QUEUES["List"], request)
         _raise_unless_ok(answer.status)
         return answer
 
     async def get(self, token: str, table: str, key: bytes) -> pb.KeyValue | None:
         request = kv_tables_pb2.GetRequest(table=table, get=pb.GetRequest(key=key))
         async with self._value_slot():
-            answer: pb.GetResponse = await self._send(token, KvStub, "Get", request)
+            answer: pb.GetResponse = await self.send(token, _KV["Get"], request)
         if answer.status.code == pb.Status.NOT_FOUND:
             return None
         _raise_unless_ok(answer.status)
@@ -176,9 +168,9 @@ class KeyClient:
         options = pb.WriteOptions(
             ttl_ms=ttl_ms, if_version_equals=version or None, if_not_exists=not version, require_idempotency=True
         )
-        put = pb.PutRequest(ctx=_once(), key=key, value=value, options=options)
+        put = pb.PutRequest(ctx=new_request_id(), key=key, value=value, options=options)
         async with self._value_slot():
-            await self._write(token, KvStub, "Put", kv_tables_pb2.PutRequest(table=table, put=put))
+            await self._write(token, _KV["Put"], kv_tables_pb2.PutRequest(table=table, put=put))
 
     async def rewrite(
         self, token: str, table: str, key: bytes, value: bytes | None, left_ms: int, version: int
@@ -209,26 +201,25 @@ class KeyClient:
 
     async def commit(self, token: str, table: str, txn: txn_pb2.Txn) -> bool:
         """Whether the compares held."""
-        request = txn_pb2.CommitRequest(table=table, ctx=_once(), txn=txn)
-        return bool((await self._write(token, TransactionsStub, "Commit", request)).succeeded)
+        request = txn_pb2.CommitRequest(table=table, ctx=new_request_id(), txn=txn)
+        return bool((await self._write(token, _TRANSACTIONS["Commit"], request)).succeeded)
 
     async def delete(self, token: str, table: str, key: bytes, version: int) -> None:
         """Raises VersionMismatch if there is another version, or none."""
         options = pb.WriteOptions(if_version_equals=version, require_idempotency=True)
-        delete = pb.DeleteRequest(ctx=_once(), key=key, options=options)
-        await self._write(token, KvStub, "Delete", kv_tables_pb2.DeleteRequest(table=table, delete=delete))
+        delete = pb.DeleteRequest(ctx=new_request_id(), key=key, options=options)
+        await self._write(token, _KV["Delete"], kv_tables_pb2.DeleteRequest(table=table, delete=delete))
 
-    async def _write(self, token: str, stub: Callable[[Any], Any], method: str, request: Any) -> Any:
-        answer = await self._send(token, stub, method, request, is_write=True)
+    async def _write(self, token: str, method: Method, request: Any) -> Any:
+        answer = await self.send(token, method, request, is_write=True)
         _raise_unless_ok(answer.status, is_write=True)
         return answer
 
-    async def _send(
-        self, token: str, stub: Callable[[Any], Any], method: str, request: Any, *, is_write: bool = False
-    ) -> Any:
+    async def send(self, token: str, method: Method, request: Any, *, is_write: bool = False) -> Any:
         """The answer of the first gateway that gives one."""
         loop = asyncio.get_running_loop()
-        more_s = request.ByteSize() / BYTES_PER_S
+        data = request if isinstance(request, bytes) else request.SerializeToString()
+        more_s = len(data) / BYTES_PER_S
         deadline_s = loop.time() + REQUEST_S + more_s
         shown = ((HEADER, f"Bearer {token}"),) if token else ()
         reason = ""
@@ -240,8 +231,8 @@ class KeyClient:
             try:
                 async with self._channels.to(address) as channel:
                     await channel.reach(left_s)
-                    call = getattr(stub(channel.grpc), method)
-                    answer = await call(request, timeout=left_s, metadata=(*channel.metadata, *shown))
+                    call: Any = channel.grpc.unary_unary(method.path, response_deserializer=method.parse)
+                    answer = await call(data, timeout=left_s, metadata=(*channel.metadata, *shown))
             except grpc.aio.AioRpcError as failure:
                 error = from_rpc_error(failure)
                 if not isinstance(error, Unavailable | Timeout):
@@ -305,8 +296,16 @@ _DECIDED: Final = frozenset({pb.Status.OK, pb.Status.VERSION_MISMATCH, pb.Status
 """What a gateway answers to a repeated write only if that is true of all its attempts."""
 
 
-def _once() -> pb.RequestContext:
+def new_request_id() -> pb.RequestContext:
     return pb.RequestContext(request_id=uuid4().hex)
+
+
+def as_service_error(error: FlottaError) -> ServiceError:
+    """The error for a status that the SDK has raised as `error`."""
+    if error.effect is Effect.UNKNOWN and not isinstance(error, UnavailableError):
+        return _in_doubt(str(error))
+    kinds = [kind for code, kind in _ERRORS.items() if isinstance(error, SDK_ERRORS.get(code, ()))]
+    return (kinds[-1] if kinds else Unavailable)(str(error), ErrorInfo(error.reason))
 
 
 def _in_doubt(reason: str) -> Timeout:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from flotta_admin.cluster.key_client import VALUES_MAX
-from flotta_admin.cluster.queues.markers import OpenQueue
+from flotta_admin.cluster.queues.sdk_calls import OpenQueue
 from flotta_admin.console.job_display import task_name_of
 
 CACHED_MAX: Final = 5_000

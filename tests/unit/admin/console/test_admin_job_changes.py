@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable
+from typing import Any
 from unittest import mock
 
 import httpx
 import pytest
+from flotta.transport.methods import Method
 from flotta_admin.callers import Callers
 from flotta_admin.cluster.answer_cache import AnswerCache
 from flotta_admin.cluster.counted_map import CountedMap
@@ -17,16 +19,19 @@ from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_admin.operations.sign_outs import SignOuts
 from flotta_cluster.errors import ServiceError, Timeout, Unavailable
 from flotta_cluster.queue_rows import QueueKeys
+from flotta_proto.flotta import kv_tables_pb2
+from flotta_proto.flotta.kv_pb2 import BatchResponse, ScanResponse
 from flotta_proto.flotta.queue_stats_pb2 import ListQueuesResponse
-from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_proto.flotta.txn_pb2 import CommitRequest, CommitResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from flotta_proto.kvdb.gateway_pb2 import KeyValue
+from flotta_proto.kvdb.gateway_pb2 import GetResponse, KeyValue, Status
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.security.credentials import Credentials
 
 pytestmark = pytest.mark.slow
 
 PURGE = "/purge-jobs?table=jobs&name=mail"
+OK = Status(code=Status.OK)
 FORM = {"typed": "mail"}
 
 
@@ -37,27 +42,42 @@ class FakeQueue:
         self.keys = [QueueKeys("mail").ready(f"{number:032x}") for number in range(1_200)]
         self.now_ms = 0
         self.commits = 0
+        self.refusal: Status | None = None  # of each commit
         self.before_commit: Callable[[int], None] = lambda _: None
         self.options = pb.TableOptions()
 
     async def queue_shard(self, *_: object) -> ListQueuesResponse:
         return ListQueuesResponse(time_ms=1)
 
-    async def rows_between(self, _: str, __: str, start: bytes, end: bytes, rows: int) -> tuple[list[KeyValue], bool]:
-        matching = [KeyValue(key=key, version=1) for key in self.keys if start <= key < end]
-        return matching[:rows], len(matching) > rows
+    async def send(self, _: str, method: Method, request: Any, *, is_write: bool) -> Any:
+        answer = {"Scan": self._scan, "Batch": self._batch, "Commit": self._commit}[method.path.rpartition("/")[2]]
+        assert is_write == (answer == self._commit)
+        return method.parse(answer(request).SerializeToString())
 
-    async def rows_at(self, _: str, __: str, keys: Iterable[bytes]) -> dict[bytes, KeyValue]:
-        return {key: KeyValue(key=key, version=1) for key in set(keys).intersection(self.keys)}
+    def _scan(self, request: bytes) -> ScanResponse:
+        scan = kv_tables_pb2.ScanRequest.FromString(request).scan
+        matching = [key for key in self.keys if max(scan.start, scan.page_token) <= key < scan.end]
+        entries = [KeyValue(key=key, version=1) for key in matching[: scan.limit]]
+        following = b"".join(matching[scan.limit : scan.limit + 1])
+        return ScanResponse(status=OK, entries=entries, next_page_token=following)
 
-    async def commit(self, _: str, __: str, txn: Txn) -> bool:
+    def _batch(self, request: bytes) -> BatchResponse:
+        stored = set(self.keys)
+        response = BatchResponse()
+        for item in kv_tables_pb2.BatchRequest.FromString(request).items:
+            status = OK if item.get.key in stored else Status(code=Status.NOT_FOUND)
+            response.results.add(get=GetResponse(status=status, kv=KeyValue(key=item.get.key, version=1)))
+        return response
+
+    def _commit(self, request: CommitRequest) -> CommitResponse:
+        assert request.ctx.request_id
         self.commits += 1
         self.before_commit(self.commits)
-        compared = {compare.key for compare in txn.compares}
-        if not compared.issubset(self.keys):
-            return False
+        compared = {compare.key for compare in request.txn.compares}
+        if self.refusal is not None or not compared.issubset(self.keys):
+            return CommitResponse(status=self.refusal or OK)
         self.keys = [key for key in self.keys if key not in compared]
-        return True
+        return CommitResponse(status=OK, succeeded=True)
 
     async def latest(self) -> KnownMap:
         table = pb.TableRecord(table_id="t1", name="jobs", options=self.options)
@@ -117,6 +137,25 @@ async def test_failed_purge_reports_what_was_done(
     queue.before_commit = fail
     page = await browser.post(PURGE, data=FORM)
     assert page.status_code == error.http_status
+    assert text in page.text
+
+
+@pytest.mark.parametrize(
+    ("code", "http_status", "text"),
+    [
+        (Status.PERMISSION_DENIED, 403, "Refused. Nothing was changed."),
+        (Status.PRECONDITION_FAILED, 412, "Refused. Nothing was changed."),
+        (Status.RATE_LIMITED, 503, "Refused. Nothing was changed."),
+        (Status.TIMEOUT, 504, "and then a request timed out."),
+        (Status.INTERNAL, 504, "and then a request timed out."),
+    ],
+)
+async def test_refusal_of_a_shard_ends_the_purge(
+    browser: httpx.AsyncClient, queue: FakeQueue, code: Status.Code, http_status: int, text: str
+) -> None:
+    queue.refusal = Status(code=code, message="refused")
+    page = await browser.post(PURGE, data=FORM)
+    assert page.status_code == http_status
     assert text in page.text
 
 

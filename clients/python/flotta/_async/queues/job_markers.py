@@ -38,21 +38,37 @@ def due_ms_of(keys: QueueKeys, row: Entry) -> int:
 
 
 class AsyncJobMarkers:
-    """Finds the markers of a queue's jobs by state, for one call. `timeout_ms` applies to each page."""
+    """Finds the markers of a queue's jobs by state, for one call. `timeout_ms` applies to each page.
 
-    def __init__(self, calls: AsyncCalls, name: str, timeout_ms: Duration | None) -> None:
+    The other arguments are for the console's pages. `now_ms`: the shard's time, if it is known. `after`: the
+    `position` after which `first` begins. `searched_max`: the most markers to read of one range; 0: all.
+    """
+
+    def __init__(
+        self,
+        calls: AsyncCalls,
+        name: str,
+        timeout_ms: Duration | None,
+        *,
+        now_ms: int | None = None,
+        after: bytes = b"",
+        searched_max: int = 0,
+    ) -> None:
         self._calls = calls
         self._name = name
         self._keys = QueueKeys(name)
         self._timeout_ms = timeout_ms
-        self._now_ms: int | None = None  # the shard's time, which is read once
+        self._after = after
+        self._searched_max = searched_max
+        self.is_partial = False  # a search stopped at `searched_max`, so jobs may be missing
+        self._now_ms = now_ms  # it is read once
         self._abandoned_dead: set[str] | None = None  # job ids, likewise
         self._successors: set[bytes] = set()  # the keys of heads that follow a finished job
 
     async def find(self, job_id: str, attempts: Attempts) -> Entry | None:
         """A job's marker, or None if there is no such job."""
         while (row := await self._find_unheld(job_id, attempts)) is None:
-            if not await read_rows(self._calls, [self._keys.body(job_id)], attempts):
+            if not await read_rows(self._calls, [self._keys.body(job_id)], attempts, head_only=True):
                 return None
             async for rows in self._pages(self._keys.held()):
                 for held in rows:
@@ -81,12 +97,24 @@ class AsyncJobMarkers:
         if state == "blocked":
             return [row async for rows in self._blocked(limit) for row in rows][:limit]
         if state == "delayed":
-            by_id = await self._first_taken(self._heads_in(state), limit)
+            by_id = await self._first_taken(self._heads_in(state), state, limit)
             async for rows in self._waiting(state, limit):
                 by_id.update((job_id_of(row.key), row) for row in rows)
         else:
-            by_id = await self._first_taken(self.in_state(state, limit), limit)
+            by_id = await self._first_taken(self.in_state(state, limit), state, limit)
         return list(by_id.values())[:limit]
+
+    def position(self, row: Entry, state: JobState) -> bytes:
+        """The sort key of a marker that `first` has found. It stays valid while other jobs come and go."""
+        if state == "blocked":
+            return row.key.removeprefix(self._keys.blocked())
+        if state == "delayed" and self._keys.kind_of(row.key) == RowKind.BLOCKED:
+            return b"-" + job_id_of(row.key).encode()  # heads sort before the digits of all due times
+        if state == "delayed":
+            return row.key.removeprefix(self._keys.waiting())
+        if row.key in self._successors:
+            return successor_position(job_id_of(row.key))
+        return take_position(self._keys, row.key, row.value)
 
     async def in_state(self, state: JobState, limit: int = 0) -> AsyncIterator[list[Entry]]:
         """The markers of all jobs of this state or, with `limit`, at least those of the first so many."""
@@ -105,7 +133,7 @@ class AsyncJobMarkers:
                 yield rows
         if state in ("ready", "dead"):
             prefix = self._keys.ready() if state == "ready" else self._keys.dead()
-            async for rows in self._pages(prefix, limit=limit):
+            async for rows in self._pages(self._start_in(prefix), after_prefix(prefix), limit):
                 yield rows
 
     async def held(self, state: JobState) -> AsyncIterator[list[Entry]]:
@@ -127,23 +155,30 @@ class AsyncJobMarkers:
         async for rows in self._pages(keys.ready()):
             yield rows
 
-    async def _first_taken(self, pages: AsyncIterator[list[Entry]], limit: int) -> dict[str, Entry]:
+    async def _first_taken(self, pages: AsyncIterator[list[Entry]], state: JobState, limit: int) -> dict[str, Entry]:
         """By job id. Markers are sorted only when they have doubled, so that a high limit is not quadratic."""
         by_id: dict[str, Entry] = {}
         async for rows in pages:
-            by_id.update((job_id, row) for row in rows if (job_id := job_id_of(row.key)))
             await self._note_successors(rows)
+            later = [row for row in rows if self.position(row, state) > self._after]
+            by_id.update((job_id, row) for row in later if (job_id := job_id_of(row.key)))
             if len(by_id) > 2 * limit:
-                by_id = self._sorted(by_id, limit)
-        return self._sorted(by_id, limit)
+                by_id = self._sorted(by_id, state, limit)
+        return self._sorted(by_id, state, limit)
 
-    def _sorted(self, by_id: dict[str, Entry], limit: int) -> dict[str, Entry]:
-        return {job_id_of(row.key): row for row in sorted(by_id.values(), key=self._position)[:limit]}
+    def _sorted(self, by_id: dict[str, Entry], state: JobState, limit: int) -> dict[str, Entry]:
+        rows = sorted(by_id.values(), key=lambda row: self.position(row, state))
+        return {job_id_of(row.key): row for row in rows[:limit]}
 
-    def _position(self, row: Entry) -> bytes:
-        if row.key in self._successors:
-            return successor_position(job_id_of(row.key))
-        return take_position(self._keys, row.key, row.value)
+    def _start_in(self, prefix: bytes) -> bytes:
+        """The first key to read of a range whose keys end in their positions."""
+        return prefix + self._after + b"\0" if self._after else prefix
+
+    def _stops_at(self, searched: int) -> bool:
+        """Whether the search of a range that has more markers ends here."""
+        is_over = 0 < self._searched_max <= searched
+        self.is_partial |= is_over
+        return is_over
 
     async def _note_successors(self, rows: list[Entry]) -> None:
         blocked = [row for row in rows if self._keys.kind_of(row.key) == RowKind.BLOCKED]
@@ -155,7 +190,10 @@ class AsyncJobMarkers:
     async def _blocked(self, limit: int) -> AsyncIterator[list[Entry]]:
         count = 0
         last_group = ""
-        async for rows in self._pages(self._keys.blocked()):
+        prefix = self._keys.blocked()
+        async for rows in self._pages(self._start_in(prefix), after_prefix(prefix)):
+            if self._after and not last_group and not await self._is_first(rows[0]):
+                last_group = self._keys.group_of(rows[0].key)
             heads = await self._heads_among(first_of_each_group(self._keys, rows, last_group))
             head_keys = {row.key for row in heads}
             blocked = [row for row in rows if row.key not in head_keys]
@@ -174,15 +212,21 @@ class AsyncJobMarkers:
         """The first markers of all free groups. A long group costs one page."""
         keys = self._keys
         start = keys.blocked()
+        searched = 0
         while rows := await self._first_rows(start, after_prefix(keys.blocked()), JOBS_PER_COMMIT):
+            if self._stops_at(searched):
+                return
+            searched += JOBS_PER_COMMIT
             yield await self._heads_among(first_of_each_group(keys, rows))
             start = key_after_group(keys, rows[-1])
 
     async def _is_head(self, row: Entry) -> bool:
+        return await self._is_first(row) and bool(await self._heads_among({self._keys.group_of(row.key): row}))
+
+    async def _is_first(self, row: Entry) -> bool:
+        """Whether no blocked marker of its group precedes this one."""
         group = self._keys.group_of(row.key)
-        if not group or await self._first_rows(self._keys.blocked(group), row.key, 1):
-            return False
-        return bool(await self._heads_among({group: row}))
+        return bool(group) and not await self._first_rows(self._keys.blocked(group), row.key, 1)
 
     async def _heads_among(self, firsts: dict[str, Entry]) -> list[Entry]:
         if self._abandoned_dead is None:
@@ -201,8 +245,10 @@ class AsyncJobMarkers:
         """The waiting markers that may be among the first `limit` of this state. 0: all."""
         keys = self._keys
         first_sorted = keys.waiting(due_ms=1)
+        unsorted = keys.waiting("0").removesuffix(b"0")  # the prefix of markers without a due time in their keys
+        start = self._start_in(unsorted if state == "ready" and self._after else keys.waiting())
         count = 0
-        async for rows in self._pages(keys.waiting(), first_sorted):
+        async for rows in self._pages(start, first_sorted):
             matching = [row for row in rows if await self.state_of(row) == state]
             yield matching
             count += len(matching)
@@ -212,7 +258,7 @@ class AsyncJobMarkers:
         if state == "ready":
             pages = self._pages(first_sorted, first_delayed)
         else:
-            pages = self._pages(first_delayed, after_prefix(keys.waiting()), limit)
+            pages = self._pages(max(start, first_delayed), after_prefix(keys.waiting()), limit)
         async for rows in pages:
             yield rows
 
@@ -251,8 +297,14 @@ class AsyncJobMarkers:
 
     async def _pages(self, start: bytes, end: bytes = b"", limit: int = 0) -> AsyncIterator[list[Entry]]:
         """Without `end`, the keys that begin with `start`."""
+        if end and start >= end:
+            return
         request = scan_request(b"", start, end or after_prefix(start))
+        searched = 0
         scan: AsyncScan[bytes] = AsyncScan(AsyncPager(self._calls, self._timeout_ms), request, limit, JOBS_PER_COMMIT)
         async for page in scan.pages():
             if page.entries:
                 yield list(page.entries)
+            searched += len(page.entries)
+            if page.token and self._stops_at(searched):
+                return

@@ -61,6 +61,8 @@ _DEAD_JOBS = 100
 _STATES: tuple[JobState, ...] = ("ready", "delayed", "blocked", "running", "dead")
 _R = TypeVar("_R")
 _TxnBuilder = Callable[[list[Entry]], Awaitable[Txn]]
+_Markers = list[Entry]
+CommitStep = Callable[[AsyncCalls, _Markers, _TxnBuilder, Attempts], Awaitable[_Markers]]
 
 
 class AsyncQueue(Generic[V]):
@@ -72,6 +74,7 @@ class AsyncQueue(Generic[V]):
         self._calls = calls
         self._spec = spec
         self._keys = spec.keys
+        self._commit_step: CommitStep = commit_unchanged  # of a change of all jobs
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r} in table {self.table!r}>"
@@ -546,7 +549,7 @@ class AsyncQueue(Generic[V]):
             nonlocal count
             attempts = calls.attempts(timeout_ms)
             while rows:
-                changed = {row.key for row in await commit_unchanged(self._calls, rows, build, attempts)}
+                changed = {row.key for row in await self._commit_step(self._calls, rows, build, attempts)}
                 count += len(changed)
                 # A worker rewrites a dead marker when its hooks have run.
                 missed = [row.key for row in rows if row.key not in changed and row.key.startswith(self._keys.dead())]
@@ -576,6 +579,13 @@ def calls_of(queue: AsyncQueue[V]) -> AsyncCalls:
 
 def spec_of(queue: AsyncQueue[V]) -> QueueSpec:
     return queue._spec
+
+
+def stepwise_queue(calls: AsyncCalls, name: str, commit_step: CommitStep) -> AsyncQueue[bytes]:
+    """A queue whose `redrive` and `purge` of all jobs call `commit_step` instead of `commit_unchanged`."""
+    queue: AsyncQueue[bytes] = AsyncQueue(calls, QueueSpec(name, bytes, None, None, None))
+    queue._commit_step = commit_step
+    return queue
 
 
 def new_job(

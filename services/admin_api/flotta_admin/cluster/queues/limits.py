@@ -5,11 +5,10 @@ from __future__ import annotations
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.features import Feature
-from flotta_cluster.queue_rows import QueueKeys
+from flotta_cluster.queue_rows import QueueKeys, queue_name_fault
 from flotta_cluster.queues.limits import LimitChange, fence_txn, limit_txn
 
 from flotta_admin.cluster.key_client import KeyClient
-from flotta_admin.cluster.queues.markers import check_queue_name
 
 
 async def change_limits(client: KeyClient, token: str, table: str, name: str, change: LimitChange) -> None:
@@ -32,6 +31,11 @@ async def change_limits(client: KeyClient, token: str, table: str, name: str, ch
         await client.commit(token, table, fence_txn(keys))
     except ServiceError as error:
         raise Timeout(f"the setting is stored, but takes in flight may still ignore it: {error.message}") from error
+
+
+def check_queue_name(name: str) -> None:
+    if fault := queue_name_fault(name):
+        raise InvalidArgument(f"queue {fault}")
 
 
 def _check_level(name: str, level: int) -> None:

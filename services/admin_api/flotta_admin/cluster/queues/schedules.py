@@ -9,7 +9,7 @@ from flotta_cluster.queues.schedules import StoredSchedule
 from flotta_cluster.ranges import after_prefix
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
-from flotta_admin.cluster.queues.markers import OpenQueue
+from flotta_admin.cluster.queues.sdk_calls import OpenQueue
 
 
 class ScheduleSummary(NamedTuple):

@@ -5,7 +5,6 @@ Gateways authorise each step by the viewer's token.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 from fastapi import APIRouter
@@ -16,9 +15,9 @@ from flotta_cluster.queues.limits import LimitChange
 from flotta_proto.flotta.queue_stats_pb2 import QueueCounts
 from starlette.responses import Response
 
-from flotta_admin.cluster.queues.job_changes import BulkChange, BulkProgress, redrive_job
-from flotta_admin.cluster.queues.limits import change_limits
-from flotta_admin.cluster.queues.markers import OpenQueue, check_queue_name, open_queue
+from flotta_admin.cluster.queues.job_changes import BulkChange, BulkProgress, change_jobs, redrive_job
+from flotta_admin.cluster.queues.limits import change_limits, check_queue_name
+from flotta_admin.cluster.queues.sdk_calls import OpenQueue, open_queue
 from flotta_admin.console.forms import same_text
 from flotta_admin.console.key_display import link, sentence
 from flotta_admin.console.visits import ConsoleContext, SignedIn, Visit, form_of
@@ -37,7 +36,7 @@ class _Action(NamedTuple):
     states: tuple[JobState, ...]
     effect: str
     loses_jobs: bool
-    run: Callable[[BulkChange], Awaitable[BulkProgress]]
+    run: BulkChange
 
 
 _ACTIONS: Final = (
@@ -49,7 +48,7 @@ _ACTIONS: Final = (
         states=("dead",),
         effect="They become ready again, with their attempts reset and their errors cleared.",
         loses_jobs=False,
-        run=BulkChange.redrive,
+        run=lambda queue: queue.redrive(),
     ),
     _Action(
         page="purge-dead-jobs",
@@ -59,7 +58,7 @@ _ACTIONS: Final = (
         states=("dead",),
         effect="They are deleted permanently, with their errors.",
         loses_jobs=True,
-        run=BulkChange.purge_dead,
+        run=lambda queue: queue.purge(dead=True),
     ),
     _Action(
         page="purge-jobs",
@@ -69,7 +68,7 @@ _ACTIONS: Final = (
         states=("ready", "delayed", "blocked"),
         effect="These are its ready, delayed and blocked jobs. They are deleted permanently, and never run.",
         loses_jobs=True,
-        run=BulkChange.purge_queued,
+        run=lambda queue: queue.purge(),
     ),
 )
 
@@ -152,7 +151,7 @@ def _add_bulk_routes(routes: APIRouter, parts: ConsoleContext, action: _Action) 
         if action.loses_jobs and not same_text(form.get("typed", ""), name):
             return confirm(visit, table, name, scope, "The name does not match. Nothing was changed.", 400)
         deadline_ms = clock.monotonic_ms() + CHANGE_MS
-        result = await action.run(BulkChange(queue, lambda: clock.monotonic_ms() >= deadline_ms))
+        result = await change_jobs(queue, action.run, lambda: clock.monotonic_ms() >= deadline_ms)
         if result.is_finished:
             notice = f"{_jobs(result.changed)} {action.past_tense}."
             return visit.redirect(link("queues", table=table, name=name, state=action.states[0]), notice)

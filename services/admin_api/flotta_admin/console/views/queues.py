@@ -7,17 +7,20 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
 from fastapi import APIRouter
-from flotta.models import JobState
+from flotta.models import Entry, JobState
 from flotta_cluster.errors import NotFound, ServiceError
-from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE, priority_of
+from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE, LEASE_ENDED, job_id_of, priority_of
+from flotta_cluster.queues.job_states import job_due_ms
+from flotta_cluster.queues.queue_txns import marker_in
 from flotta_proto.flotta.queue_stats_pb2 import ListQueuesResponse, QueueCounts
 from flotta_proto.flotta.queues_pb2 import Marker
 from starlette.responses import Response
 
 from flotta_admin.cluster.queues.consumers import ConsumerPage, read_consumers
 from flotta_admin.cluster.queues.job_pages import read_job_page
-from flotta_admin.cluster.queues.markers import MarkedJob, OpenQueue, check_queue_name, open_queue
+from flotta_admin.cluster.queues.limits import check_queue_name
 from flotta_admin.cluster.queues.schedules import ScheduleSummary, read_schedules
+from flotta_admin.cluster.queues.sdk_calls import OpenQueue, open_queue
 from flotta_admin.console.job_display import short_error
 from flotta_admin.console.key_display import link, needs_token, sentence
 from flotta_admin.console.task_names import TaskNames
@@ -141,10 +144,11 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         if any(counts.consumers or counts.partial for _, counts in listing.queues):
             shown.workers = await read_consumers(queue, WORKERS)
         job_page = await read_job_page(queue, shown.state, after, JOBS)
-        names = await task_names.read(queue, [job.id for job in job_page.jobs])
-        places = (await queue.group_rows(job_page.jobs)).places
-        groups = {job_id: queue.group_at(place) for job_id, place in places.items()}
-        shown.jobs = [_describe_job(queue, job, names.get(job.id), groups.get(job.id, "")) for job in job_page.jobs]
+        names = await task_names.read(queue, list(job_page.markers))
+        shown.jobs = [
+            _describe_job(queue, row, shown.state, names.get(job_id), job_page.groups.get(job_id, ""))
+            for job_id, row in job_page.markers.items()
+        ]
         shown.is_partial = job_page.is_partial
         first_page = link("queues", table=listing.table, name=listing.name, state=shown.state)
         listing.pages = page_links(first_page, visit.request.query_params, job_page.next_position)
@@ -176,15 +180,20 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         return visit.show(template, link=link, **vars(listing), **vars(shown))
 
 
-def _describe_job(queue: OpenQueue, job: MarkedJob, task: str | None, group: str) -> ShownJob:
+def _describe_job(queue: OpenQueue, row: Entry, state: JobState, task: str | None, group: str) -> ShownJob:
+    job_id = job_id_of(row.key)
+    due_ms = job_due_ms(queue.keys, row.key, row.value, row.update_time_ms)
+    marker = marker_in(row)
+    if state != "running" and row.key.startswith(queue.keys.held()):
+        marker.error = LEASE_ENDED
     return ShownJob(
-        id=job.id,
+        id=job_id,
         task=task,
         group=group,
-        body_link=link("key", table=queue.table, key=queue.keys.body(job.id)),
-        priority=priority_of(job.id),
-        marker=job.marker,
-        short_error=short_error(job.marker.error),
-        since_ms=max(job.due_ms, job.row.update_time_ms) if job.state == "ready" else job.row.update_time_ms,
-        due_in_ms=job.due_ms - queue.now_ms,
+        body_link=link("key", table=queue.table, key=queue.keys.body(job_id)),
+        priority=priority_of(job_id),
+        marker=marker,
+        short_error=short_error(marker.error),
+        since_ms=max(due_ms, row.update_time_ms) if state == "ready" else row.update_time_ms,
+        due_in_ms=due_ms - queue.now_ms,
     )
