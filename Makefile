@@ -55,8 +55,6 @@ docs: build ## generate the reference pages and the Helm values schema
 	$(PYTHON) scripts/gen_findings_docs.py
 	$(PYTHON) scripts/gen_route_docs.py
 	$(PYTHON) scripts/gen_chart_schema.py
-	$(PYTHON) scripts/gen_native_limits.py
-	$(PYTHON) scripts/gen_native_schema.py
 	cp deploy/prometheus/flotta.yml deploy/helm/flotta/alerts.yml
 
 clean: ## stop the cluster and delete all build output

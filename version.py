@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
-from scripts.generate import sync_client
+from scripts.generate import native, sync_client
 
 # `make release` writes these two.
 RELEASE = "0.10.0"
@@ -20,19 +20,31 @@ RELEASE_HASHES = "f33b41ff 7e968593"
 ROOT = Path(__file__).resolve().parent
 
 
-def digest(paths: Iterable[Path]) -> str:
+def digest(paths: Iterable[Path], texts: Iterable[str] = ()) -> str:
     """A hash of names and contents that is the same in every checkout, even with Windows line endings."""
     result = hashlib.sha256()
     for name in sorted(path.relative_to(ROOT).as_posix() for path in paths):
         content = (ROOT / name).read_bytes().replace(b"\r\n", b"\n")
         result.update(f"{name}\0{len(content)}\0".encode() + content)
+    for text in texts:
+        result.update(f"{text}\0".encode())
     return result.hexdigest()[:8]
 
 
 def native_sources() -> list[Path]:
     folder = ROOT / "native"
-    others = [folder / name for name in ("Cargo.toml", "Cargo.lock", "flotta_native.pyi", "pyproject.toml")]
-    return [*(folder / "src").rglob("[!.]*.rs"), *others]
+    others = ("Cargo.toml", "Cargo.lock", "build.rs", "flotta_native.pyi", "pyproject.toml")
+    return [*(folder / "src").rglob("[!.]*.rs"), *(folder / name for name in others)]
+
+
+def generated_rust() -> dict[str, str]:
+    """Texts by file name."""
+    return native.generate(ROOT).texts
+
+
+def native_digest() -> str:
+    """Hashes the generated code instead of its inputs, so that most changes to those need no compilation."""
+    return digest(native_sources(), generated_rust().values())
 
 
 def all_sources() -> list[Path]:
@@ -48,17 +60,16 @@ def all_sources() -> list[Path]:
     return [*paths, *native_sources()]
 
 
-def _version_of(sources: Iterable[Path]) -> str:
-    source_hash = digest(sources)
+def _version_of(source_hash: str) -> str:
     return RELEASE if source_hash in RELEASE_HASHES.split() else f"{RELEASE}+s{source_hash}"
 
 
 def version() -> str:
-    return _version_of(all_sources())
+    return _version_of(digest(all_sources()))
 
 
 def native_version() -> str:
-    return _version_of(native_sources())
+    return _version_of(native_digest())
 
 
 if __name__ == "__main__":

@@ -4,21 +4,29 @@ ARG BASE_IMAGE=python:3.11.14-slim-bookworm
 ARG BUILD_IMAGE=rust:1.95.0-slim-bookworm
 ARG WHEELS=built
 
-FROM ${BUILD_IMAGE} AS built
+FROM ${BUILD_IMAGE} AS tools
 RUN apt-get update \
     && apt-get install -y --no-install-recommends python3 python3-dev python3-venv gcc \
     && rm -rf /var/lib/apt/lists/*
 RUN python3 -m venv /build/venv
-WORKDIR /build/source
-COPY constraints.txt pyproject.toml hatch_build.py hatch_metadata.py version.py README.md LICENSE ./
 RUN /build/venv/bin/pip install --quiet maturin==1.16.0
+WORKDIR /build/source
+
+FROM tools AS sources
+COPY constraints.txt pyproject.toml hatch_build.py hatch_metadata.py version.py README.md LICENSE ./
 COPY scripts/generate scripts/generate
 COPY native native
-RUN PATH=/build/venv/bin:$PATH pip wheel --no-build-isolation --wheel-dir /build/native ./native
 COPY proto proto
 COPY libs libs
 COPY services services
 COPY clients clients
+RUN python3 native/build_backend.py /build/crate
+
+# The crate comes first and alone, so that its layer is reused after a change that does not reach Rust.
+FROM tools AS built
+COPY --from=sources /build/crate /build/crate
+RUN PATH=/build/venv/bin:$PATH pip wheel --no-build-isolation --wheel-dir /build/native /build/crate
+COPY --from=sources /build/source .
 RUN /build/venv/bin/pip wheel --quiet --wheel-dir /wheels --constraint constraints.txt --find-links /build/native ".[server,s3,tracing]"
 
 FROM scratch AS host

@@ -1,6 +1,7 @@
 """The build backend for a checkout: runs maturin in a copy of the crate that has the version of ../version.py.
 
-maturin reads versions only from tracked files. An sdist is made from the copy, so it needs only maturin.
+maturin reads versions only from tracked files. The copy also has the generated code. An sdist is made from it, so it
+needs only maturin.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import importlib
 import os
 import runpy
 import shutil
+import sys
 import tempfile
 from pathlib import Path
 
@@ -17,13 +19,16 @@ CRATE = Path(__file__).resolve().parent
 
 
 def copy_crate(destination: Path) -> None:
-    """Keeps modification times, so that cargo compiles only what has changed."""
+    """The copy needs nothing outside its folder."""
     versions = runpy.run_path(str(CRATE.parent / "version.py"))
     shutil.rmtree(destination, ignore_errors=True)
     for source in [*versions["native_sources"](), CRATE / "README.md"]:
         copy = destination / source.relative_to(CRATE)
         copy.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy2(source, copy)
+    (destination / "generated").mkdir()
+    for name, text in versions["generated_rust"]().items():
+        (destination / "generated" / name).write_text(text, "utf-8")
     shutil.copy2(CRATE.parent / "LICENSE", destination)
     project = (CRATE / "pyproject.toml").read_text("utf-8")
     project = project.replace('dynamic = ["version"]', f'version = "{versions["native_version"]()}"')
@@ -58,3 +63,8 @@ def prepare_metadata_for_build_wheel(metadata_directory: str, config_settings: o
 
 get_requires_for_build_sdist = get_requires_for_build_wheel
 build_editable = build_wheel  # the package has no Python source to edit
+
+
+if __name__ == "__main__":
+    Path(sys.argv[1]).mkdir()  # so that no existing folder is replaced
+    copy_crate(Path(sys.argv[1]))

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from version import RELEASE, ROOT, all_sources, digest, native_sources
+from version import RELEASE, ROOT, all_sources, digest, native_digest
 
 UNRELEASED = "## Unreleased\n"
 NUMBER = re.compile(r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)")
@@ -34,7 +34,7 @@ def write_after(name: str, prefix: str, value: str) -> None:
 
 
 def source_hashes() -> str:
-    return f"{digest(all_sources())} {digest(native_sources())}"
+    return f"{digest(all_sources())} {native_digest()}"
 
 
 def parts(number: str) -> tuple[int, ...]:

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the Rust code: format, lints, tests. The tests exclude the Python binding, so they need no interpreter.
+# Checks the Rust code: format, lints, tests. The tests exclude the Python binding, so they link no interpreter.
 set -euo pipefail
 cd "$(dirname "$0")/../native"
 cargo fmt --check

@@ -20,7 +20,6 @@ pub mod fast_path;
 pub mod hash;
 pub mod io;
 pub mod kv;
-pub mod limits;
 pub mod link;
 pub mod locks;
 pub mod memory;
@@ -32,10 +31,19 @@ pub mod proto;
 pub mod raft;
 pub mod ranges;
 pub mod rpc;
-pub mod schema;
 pub mod socket;
 pub mod tls;
 pub mod watchdog;
+
+/// Limits that Python defines and explains. `scripts/generate/native_limits.py` selects them.
+pub mod limits {
+    include!(concat!(env!("OUT_DIR"), "/limits.rs"));
+}
+
+/// Field numbers, codes and commands. `scripts/generate/native_schema.py` selects them.
+pub mod schema {
+    include!(concat!(env!("OUT_DIR"), "/schema.rs"));
+}
 
 #[cfg(feature = "python")]
 mod py;

@@ -26,7 +26,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PARTS = ("libs", "services", "clients/python", "native")
+PARTS = ("libs", "services", "clients/python")
+NATIVE_PARTS = ("native", "proto", "scripts/generate")
 PACKAGES = ("libs/*", "services/*", "clients/python")
 FOUND_BY = "found_by.txt"  # beside the patches: the name of a bug and a seed that found it, on each line
 SEEDS_MAX = 150
@@ -109,12 +110,12 @@ class PatchedTree:
         shutil.rmtree(self.root, ignore_errors=True)
         shutil.rmtree(self.site, ignore_errors=True)  # of an earlier run
         ignore = shutil.ignore_patterns("target", ".mypy_cache", ".ruff_cache")
-        for part in PARTS:
+        parts = (*PARTS, *NATIVE_PARTS) if native else PARTS
+        for part in parts:
             # Python files keep their times, so their bytecode stays valid. Rust files must look new to Cargo, because
             # the target folder may hold the last planted bug.
             copy = shutil.copy if part == "native" else shutil.copy2
-            if native or part != "native":
-                shutil.copytree(ROOT / part, self.root / part, ignore=ignore, copy_function=copy)
+            shutil.copytree(ROOT / part, self.root / part, ignore=ignore, copy_function=copy)
 
     def build(self) -> None:
         """The tree's native module, into `site`."""

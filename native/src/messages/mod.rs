@@ -1,4 +1,4 @@
-//! Typed protobuf messages. `MESSAGES` in `scripts/gen_native_schema.py` selects them and their fields.
+//! Typed protobuf messages. `MESSAGES` in `scripts/generate/native_views.py` selects them and their fields.
 //!
 //! A message such as `Vote` has three types:
 //! - `Vote` is a view of encoded bytes. It copies and checks nothing. Each accessor scans the bytes, and returns the
@@ -8,8 +8,9 @@
 //!
 //! Strings are bytes here, and enums are the numbers in `schema`.
 
-#[rustfmt::skip]
-mod generated;
+mod generated {
+    include!(concat!(env!("OUT_DIR"), "/views.rs"));
+}
 pub use generated::*;
 
 use crate::proto::{append, pack, put_head, put_value, unpack, Fields, Value};

@@ -1,6 +1,6 @@
 """All commands of a shard's log, each with its feature and its effects. Pure.
 
-Invariant: indexes are maintained for every command. After changing `COMMANDS`, run `scripts/gen_native_schema.py`.
+Invariant: indexes are maintained for every command. The build generates Rust code from `COMMANDS`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Rust and Python agree: the stub matches the module, and the crate's schema matches the protos and limits."""
+"""Rust and Python agree: the stub matches the module."""
 
 import subprocess
 import sys
@@ -6,8 +6,6 @@ from pathlib import Path
 
 import flotta_native
 import pytest
-
-from scripts import gen_native_limits, gen_native_schema
 
 pytestmark = pytest.mark.slow
 
@@ -40,18 +38,3 @@ def test_failpoints_are_named_as_documented() -> None:
     assert len(set(flotta_native.FAILPOINTS)) == 13
     for name in flotta_native.FAILPOINTS:
         assert name in stub.split("FAILPOINTS: Final", 1)[1]
-
-
-def test_limits_are_up_to_date():
-    assert gen_native_limits.TARGET.read_text("utf-8") == gen_native_limits.text(), "run scripts/gen_native_limits.py"
-
-
-def test_schema_is_up_to_date() -> None:
-    for path, text in gen_native_schema.files().items():
-        assert path.read_text("utf-8") == text, "run scripts/gen_native_schema.py"
-
-
-def test_schema_omits_numbers_on_which_messages_disagree() -> None:
-    gen_native_schema.load_protos()
-    # `options` is field 3 of one, and field 4 of the other.
-    assert gen_native_schema.shared_numbers("kvdb.gateway.GetRequest kvdb.gateway.PutRequest") == {"CTX": 1, "KEY": 2}

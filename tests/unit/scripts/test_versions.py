@@ -8,12 +8,13 @@ import pytest
 import version
 from native import build_backend
 from scripts import release
-from scripts.generate import sync_client
+from scripts.generate import native, sync_client
 
 
 @pytest.fixture
 def released(tmp_path, monkeypatch):
     monkeypatch.setattr(version, "ROOT", tmp_path)
+    monkeypatch.setattr(version, "generated_rust", dict)
     for path in (*version.all_sources(), tmp_path / "native/src/lib.rs", tmp_path / "services/app.py"):
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text("source\n")
@@ -61,6 +62,8 @@ def test_crate_copy_has_its_version_and_needs_only_maturin(tmp_path):
     project = tomllib.loads((tmp_path / "pyproject.toml").read_text())
     assert project["project"]["version"] == version.native_version()
     assert project["build-system"]["build-backend"] == "maturin"
+    packed = {path.name: path.read_text() for path in (tmp_path / "generated").iterdir()}
+    assert packed == version.generated_rust()
 
 
 @pytest.mark.parametrize(("name", "prefix"), release.MENTIONS.items())
@@ -78,4 +81,4 @@ def test_uv_watches_all_files_that_change_the_version(folder, sources):
     project = version.ROOT / folder
     patterns = tomllib.loads((project / "pyproject.toml").read_text())["tool"]["uv"]["cache-keys"]
     watched = {path.resolve() for pattern in patterns for path in project.glob(pattern)}
-    assert {*sources(), version.ROOT / "version.py"} <= watched
+    assert {*sources(), *native.generate().inputs, version.ROOT / "version.py"} <= watched
