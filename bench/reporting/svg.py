@@ -1,4 +1,4 @@
-"""Charts as SVG without a library: bars with whiskers. The files are text, so diffs are readable."""
+"""Charts as SVG without a library: bars with whiskers, and lines. The files are text, so diffs are readable."""
 
 from __future__ import annotations
 
@@ -25,6 +25,15 @@ class Bars:
     series: Mapping[str, Sequence[Spread | None]]
 
 
+@dataclass(frozen=True)
+class Lines:
+    """A panel of lines through the points (x, y) of each series. The y axis is logarithmic."""
+
+    title: str
+    x_title: str
+    series: Mapping[str, Sequence[tuple[float, float]]]
+
+
 def nice_ceiling(value: float) -> float:
     """The next greater 1, 2, 2.5 or 5 times a power of ten."""
     if value <= 0:
@@ -33,7 +42,7 @@ def nice_ceiling(value: float) -> float:
     return next(step * power for step in (1, 2, 2.5, 5, 10) if value <= step * power * (1 + 1e-9))
 
 
-def chart(title: str, note: str, panels: Sequence[Bars]) -> str:
+def chart(title: str, note: str, panels: Sequence[Bars | Lines]) -> str:
     """Panels side by side, with a common title and legend."""
     names = list(dict.fromkeys(name for panel in panels for name in panel.series))
     colours = {name: COLOURS[number % len(COLOURS)] for number, name in enumerate(names)}
@@ -49,7 +58,7 @@ def chart(title: str, note: str, panels: Sequence[Bars]) -> str:
     for number, panel in enumerate(panels):
         left = MARGIN_LEFT + number * (PANEL_WIDTH + GAP)
         parts.append(_text(left, MARGIN_TOP - 12, panel.title, size=12, weight="bold"))
-        parts += _bars(panel, left, colours)
+        parts += _bars(panel, left, colours) if isinstance(panel, Bars) else _lines(panel, left, colours)
     return "\n".join([*parts, "</svg>"]) + "\n"
 
 
@@ -86,6 +95,30 @@ def _bars(panel: Bars, left: float, colours: Mapping[str, str]) -> list[str]:
             centre = x + bar_width / 2 - 1
             parts.append(_line(centre, y(bar.low), centre, y(bar.high), INK))
             parts.append(_text(centre, y(bar.high) - 4, _short(bar.middle), size=10, anchor="middle"))
+    return parts
+
+
+def _lines(panel: Lines, left: float, colours: Mapping[str, str]) -> list[str]:
+    points = [point for line in panel.series.values() for point in line]
+    x_max = nice_ceiling(max((x for x, _ in points), default=1.0))
+    low = math.floor(math.log10(min((y for _, y in points), default=1.0)))
+    high = max(math.ceil(math.log10(max((y for _, y in points), default=10.0))), low + 1)
+    bottom = MARGIN_TOP + PANEL_HEIGHT
+
+    def place(x: float, y: float) -> tuple[float, float]:
+        return left + x / x_max * PANEL_WIDTH, bottom - (math.log10(y) - low) / (high - low) * PANEL_HEIGHT
+
+    parts = [_rule(left, place(0, 10.0**power)[1], f"{10.0**power:g}") for power in range(low, high + 1)]
+    parts += [
+        _text(left + share * PANEL_WIDTH, bottom + 18, _short(x_max * share), size=10, anchor="middle")
+        for share in (0, 0.5, 1)
+    ]
+    parts.append(_text(left + PANEL_WIDTH / 2, bottom + 32, panel.x_title, size=11, anchor="middle"))
+    for name, line in panel.series.items():
+        placed = [place(x, y) for x, y in line]
+        path = " ".join(f"{x:.1f},{y:.1f}" for x, y in placed)
+        parts.append(f"<polyline points='{path}' fill='none' stroke='{colours[name]}' stroke-width='2'/>")
+        parts += [f"<circle cx='{x:.1f}' cy='{y:.1f}' r='3' fill='{colours[name]}'/>" for x, y in placed]
     return parts
 
 
