@@ -13,7 +13,7 @@ from pathlib import Path
 
 import grpc.aio
 import pytest
-from flotta import AsyncClient, PreconditionFailedError, UnavailableError
+from flotta import AsyncClient, OutcomeUnknownError, PreconditionFailedError, UnavailableError
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.app import Gateway
 from flotta_gateway.app import start as start_gateway
@@ -117,7 +117,8 @@ async def test_dropped_table_stays_dropped_under_mutual_mirroring(
 
 
 async def _takes_writes(client: AsyncClient) -> bool:
-    with suppress(PreconditionFailedError, UnavailableError):
+    """A write whose attempts span a promotion has an unknown outcome."""
+    with suppress(OutcomeUnknownError, PreconditionFailedError, UnavailableError):
         return await client.put("k", b"v") > 0
     return False
 
