@@ -249,16 +249,20 @@ def test_worker_records_its_dead_hooks_before_it_exits(site):
 
 
 def test_redrive_includes_a_job_whose_hooks_end_meanwhile(site, monkeypatch):
+    commit_unchanged = queues.commit_unchanged
+    rewritten = []
+
     def commit_after_a_worker(calls, rows, *arguments):
-        monkeypatch.undo()
-        site.client.table(site.table).put(rows[0].key, rows[0].value)
-        return queues.commit_unchanged(calls, rows, *arguments)
+        if not rewritten:
+            rewritten.append(site.client.table(site.table).put(rows[0].key, rows[0].value))
+        return commit_unchanged(calls, rows, *arguments)
 
     site.queue().put_many(["first", "second"])
     with site.queue().consume() as consumer:
         consumer.bury(consumer.take(2, timeout_ms=60_000))
     monkeypatch.setattr(queues, "commit_unchanged", commit_after_a_worker)
     assert (site.queue().redrive(), site.dead()) == (2, {})
+    assert rewritten
 
 
 GEVENT_MODULE = """
