@@ -15,13 +15,14 @@ _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 
 async def check_json_body(request: Request) -> None:
     """A dependency of all routes. FastAPI has parsed the body by then, but not validated it."""
-    if request.scope["route"].body_field is None:
+    body_field = request.scope["route"].body_field
+    if body_field is None:
         return
     try:
         body = await request.json()
     except (ValueError, RecursionError):  # it is empty or has another Content-Type, which validation reports
         return
-    _check(body, "body", 0)
+    _check(body, body_field.name if isinstance(body, list) else "body", 0)
 
 
 def _check(value: object, field: str, depth: int) -> None:
@@ -33,8 +34,8 @@ def _check(value: object, field: str, depth: int) -> None:
             _check(name, field, depth)
             _check(item, field if depth else name[:64], depth + 1)
     elif isinstance(value, list):
-        for item in value:
-            _check(item, field, depth + 1)
+        for place, item in enumerate(value):
+            _check(item, field if depth else f"{field}[{place}]", depth + 1)
     elif isinstance(value, str) and _SURROGATE.search(value):
         raise InvalidArgument(f"{field}: {value!a:.64} is not valid Unicode: it has half of a surrogate pair")
     elif isinstance(value, float) and not math.isfinite(value):
