@@ -2,9 +2,9 @@
 (`native/src/fast_path/answers.rs`).
 
 These are puts without a condition that were routed by an epoch and came by a gateway's link untraced, since their
-outcome does not depend on the row that they replace. A put with a request id must also be new to the shard. The host
-knows the ids of entries that are not applied here yet; `plan_of` looks up all earlier ones. The host also knows which
-keys may be locked.
+outcome does not depend on the row that they replace. They must fit the shard's strict indexes, and it must have no
+unique one. A put with a request id must also be new to the shard. The host knows the ids of entries that are not
+applied here yet; `plan_of` looks up all earlier ones. The host also knows which keys may be locked.
 """
 
 from __future__ import annotations
@@ -15,19 +15,21 @@ from flotta_consensus.api import AnsweredByHost, AnswerPlan, StateCorrupt
 from flotta_proto.flotta.storage_pb2 import PUT, Operation
 from flotta_replica.dedup import row_key
 
+from flotta_storage.core import keys
 from flotta_storage.core.dedup import records_of
+from flotta_storage.core.index_catalog import IndexCatalog
+from flotta_storage.core.rows import encode_row
 from flotta_storage.core.writes import WriteKind, WriteResult
+from flotta_storage.indexes.run_checks import all_fit
 from flotta_storage.replicas.replica_table import Replica
 
 
 def plan_of(link: int, replica: Replica, table: str, writes: Sequence[Operation], now_ms: int) -> AnswerPlan | None:
     """The plan for admitted writes, in order; None if the host may answer none. `now_ms`: the cluster's time."""
-    if replica.indexes().checking:
+    catalog = replica.indexes()
+    if catalog.unique:
         return None
-    calls = [
-        write.call if write.kind == PUT and write.epoch and not (write.if_version_equals or write.if_not_exists) else 0
-        for write in writes
-    ]
+    calls = [write.call if _is_certain(write, catalog) else 0 for write in writes]
     named = table.encode()
     guarded = [
         (place, row_key(named, write.key, write.request_id.encode()))
@@ -51,6 +53,12 @@ def plan_of(link: int, replica: Replica, table: str, writes: Sequence[Operation]
     group_ms = machine.group_time_ms()
     unlocked = replica.unlocked_index()
     return AnswerPlan(link, applied, group_ms, revision - applied, now_ms, shard_id, calls, unlocked)
+
+
+def _is_certain(write: Operation, catalog: IndexCatalog) -> bool:
+    if write.kind != PUT or not write.epoch or write.if_version_equals or write.if_not_exists:
+        return False
+    return not catalog.strict or all_fit(catalog, [(keys.data_key(write.key), encode_row(1, 1, 1, 0, write.value))])
 
 
 def check_early_answer(outcome: AnsweredByHost, plan: AnswerPlan) -> None:

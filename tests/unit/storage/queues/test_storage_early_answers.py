@@ -12,13 +12,16 @@ from flotta_consensus.api import AnswerPlan, Members, StateCorrupt
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.txn_pb2 import AddStep, PutStep, Step, TouchStep, Txn
 from flotta_proto.kvdb import gateway_pb2
+from flotta_proto.kvdb.coordinator_pb2 import IndexField
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.dedup import row_key
 from flotta_storage.core.dedup import SKEW_MS
+from flotta_storage.core.index_catalog import IndexCatalog, IndexSpec, SecondRules, ShardIndex
 from flotta_storage.core.resharding.open_merges import CopyPhase, MergeSource, OpenMerge
 from flotta_storage.core.writes import WriteKind, WriteResult
 from flotta_storage.merge.merge_source import SourcePage
 from flotta_storage.merge.merge_target import copy_payload, merge_payload, start_merge_payload
+from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 
 from tests.unit.storage.handler_setup import Setup, get, put
@@ -298,3 +301,16 @@ def test_full_voters_stop_transactions_and_keep_the_lane_closed(monkeypatch) -> 
     setup.handler.handle([txn, delete], setup.into(found), 3)
     assert [reply.call for reply in found if reply.code == Status.RATE_LIMITED] == [1]
     assert not lanes.open
+
+
+@pytest.mark.parametrize(("unique", "calls"), [(False, [[1, 0]]), (True, [])])
+def test_host_answers_only_puts_that_no_index_can_refuse(unique: bool, calls: list[list[int]], monkeypatch) -> None:
+    by_age = IndexSpec(1, "by_age", unique, (("age", IndexField.INT, b""),), SecondRules(is_strict=True))
+    monkeypatch.setattr(Replica, "indexes", lambda _: IndexCatalog(1, [ShardIndex(by_age)]))
+    setup = Setup()
+    requests = [
+        pb.Operation(kind=pb.PUT, key=b"k", value=value, epoch=1, call=call, shard_id="shard-0")
+        for call, value in enumerate((b'{"age": 7}', b'{"age": "seven"}'), 1)
+    ]
+    setup.handler.handle(requests, setup.into([]), link=3)
+    assert [plan.calls for plan in setup.groups.plans] == calls
