@@ -11,12 +11,16 @@ from __future__ import annotations
 import atexit
 import os
 import socket
+import time
 from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 HTTP_OFFSET = 10_000
-PORTS = range(12_000, 22_000)  # these and their HTTP ports are below the system's ephemeral ports
+RECORDED_PORTS = range(12_000, 12_768)  # only for recorded data directories, which contain their addresses
+PORTS = range(12_768, 22_000)  # these and their HTTP ports are below the system's ephemeral ports
 PORT_BLOCK = 16
-POOL_SIZE = 16 * PORT_BLOCK  # of one process; there are only 625 blocks for all
+POOL_SIZE = 16 * PORT_BLOCK  # of one process; there are only 577 blocks for all
 _claims: list[socket.socket] = []
 _unused: deque[int] = deque()
 _used: deque[int] = deque()  # oldest first
@@ -58,21 +62,45 @@ def free_base_port(count: int = PORT_BLOCK) -> int:
     blocks = range(PORTS.start, PORTS.stop, PORT_BLOCK)
     first = os.getpid() % len(blocks)
     for base in [*blocks[first:], *blocks[:first]]:
-        if _claim(base) and all(_free(port) and _free(port + HTTP_OFFSET) for port in range(base, base + count)):
+        if _claim(base) and _all_free(base, count):
             return int(base)
     raise RuntimeError(f"no {count} free ports in {PORTS}")
 
 
+@contextmanager
+def recorded_block(base: int, timeout_s: float = 400) -> Iterator[None]:
+    """Claims a block of `RECORDED_PORTS` for a while. Waits while another test, or a server that it killed, has it."""
+    deadline_s = time.monotonic() + timeout_s
+    while time.monotonic() < deadline_s:
+        if claim := _bind_claim(base):
+            with claim:
+                if _all_free(base, PORT_BLOCK):
+                    yield
+                    return
+        time.sleep(0.2)
+    raise RuntimeError(f"the ports from {base} are still in use after {timeout_s} s")
+
+
+def _all_free(base: int, count: int) -> bool:
+    return all(_free(port) and _free(port + HTTP_OFFSET) for port in range(base, base + count))
+
+
 def _claim(base: int) -> bool:
     """Claim a block for this process. False if another process has it."""
+    claim = _bind_claim(base)
+    if claim is not None:
+        _claims.append(claim)
+    return claim is not None
+
+
+def _bind_claim(base: int) -> socket.socket | None:
     claim = socket.socket(socket.AF_UNIX)
     try:
         claim.bind(f"\0flotta-test-ports-{base}")
     except OSError:
         claim.close()
-        return False
-    _claims.append(claim)
-    return True
+        return None
+    return claim
 
 
 @atexit.register

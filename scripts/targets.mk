@@ -60,5 +60,11 @@ site: ## build the manual as a static site with search in build/site
 console-pictures: build ## retake the screenshots in docs/reference/console.md on a temporary cluster (four minutes)
 	$(PYTHON) scripts/console_pictures.py
 
-release: ## set VERSION=1.2.3 and date its changelog entry; see docs/contributing/releasing.md
+release: ## set VERSION=1.2.3, date its changelog entry and record its data; see docs/contributing/releasing.md
 	@python3 -B scripts/release.py "$(VERSION)"  # it edits a module that it imports, so write no bytecode
+	@$(MAKE) record-release VERSION=$(VERSION)
+
+record-release: build ## the last step of `make release`: record the logs and the stored data of VERSION=1.2.3
+	@test "$(VERSION)" = "$$($(PYTHON) version.py)" || { echo "error: these sources are not release '$(VERSION)'" >&2; exit 1; }
+	$(PYTHON) -m tests.releases.record v$(VERSION)
+	$(PYTHON) -m tests.releases.record_data v$(VERSION)

@@ -67,8 +67,9 @@ class ProcessCluster:
         tls: TlsFiles | None = None,
         settings: Mapping[str, str] | None = None,
         regatta: bool = False,
+        base_port: int | None = None,
     ) -> None:
-        base = free_base_port()
+        base = base_port or free_base_port()
         self.coordinator_port, self.node_port = base, base + 4
         self.gateway_port, self.admin_port = base + 10, base + 14
         self.regatta_port = base + 13 if regatta else 0  # of the first of up to three gateways

@@ -11,7 +11,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = (ROOT / "docs/contributing/releasing.md").read_text()
-ELSEWHERE = ("make test", "make mixed-releases", "make dist", ".venv/bin/python", "git push")
+ELSEWHERE = ("make test", "make mixed-releases", "make dist", "git push")
 ELSEWHERE += ("make kubernetes-test", "make alerts-test")
 """They take minutes, or change another place. That these targets and files are there, other tests see."""
 pytestmark = pytest.mark.system
@@ -32,6 +32,7 @@ def clone(tmp_path: Path) -> Path:
 
 def run(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
     environ = {name: value for name, value in os.environ.items() if not name.startswith("MAKE")}
+    environ["MAKE"] = "echo make"  # the recording needs a build; tests/releases checks the recorders
     for role in ("AUTHOR", "COMMITTER"):
         environ |= {f"GIT_{role}_NAME": "nobody", f"GIT_{role}_EMAIL": "nobody@localhost"}
     return subprocess.run(["bash", "-c", command], cwd=folder, env=environ, capture_output=True, text=True, check=False)
@@ -42,9 +43,12 @@ def test_the_documented_commands_make_a_release(clone: Path) -> None:
     commands = [line.strip() for block in blocks for line in block.splitlines()]
     mine = [command for command in commands if not command.startswith(ELSEWHERE)]
     assert len(mine) >= 3
-    for command in mine[: mine.index("git add tests/releases/logs")]:
+    printed = ""
+    for command in mine:
         done = run(command, clone)
         assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+        printed += done.stdout
+    assert "make record-release VERSION=0.3.0" in printed
     shown = run("git status --short; git show HEAD:version.py HEAD:README.md HEAD:docker-compose.yml", clone).stdout
     assert 'RELEASE = "0.3.0"' in shown and "[release 0.3.0](CHANGELOG.md)" in shown and ":-flotta:0.3.0}" in shown
     assert run("python3 version.py", clone).stdout == "0.3.0\n"
