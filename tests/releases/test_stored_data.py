@@ -23,6 +23,7 @@ def having(part: str) -> list[Path]:
     return [recording for recording in recordings() if part in describe(recording)]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("recording", having("cluster"), ids=name_of)
 async def test_killed_cluster_opens_and_finishes_its_work(recording: Path, tmp_path: Path) -> None:
     await checks.check_cluster(recording, tmp_path)
@@ -33,11 +34,13 @@ def test_embedded_database_opens(recording: Path, tmp_path: Path) -> None:
     checks.check_embedded(recording, tmp_path)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("recording", having("server"), ids=name_of)
 def test_server_opens(recording: Path, tmp_path: Path) -> None:
     checks.check_server(recording, tmp_path, "server")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("recording", having("held"), ids=name_of)
 def test_server_with_a_held_upgrade_opens(recording: Path, tmp_path: Path) -> None:
     checks.check_server(recording, tmp_path, "held")
