@@ -211,9 +211,9 @@ def main() -> None:
         load = threads.submit(write, url, stopping)
         smart_load = threads.submit(read_directly, services.internal_token, stopping)
         try:
-            upgrade_without_the_steps(services, is_closed=is_closed)
-            if is_closed:
+            if is_closed:  # first, because a revocation waits for a node that has only just stopped
                 services.operate(old, "credential revoke anonymous --cluster")
+            upgrade_without_the_steps(services, is_closed=is_closed)
             upgrade(services, PLAINTEXT | (METRICS if is_closed else ANONYMOUS))
             check_names(services, is_closed=is_closed)
         except AssertionError:
