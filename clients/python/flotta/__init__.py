@@ -9,7 +9,6 @@ b'hello'
 `AsyncClient` offers the same API for asyncio.
 """
 
-import os
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -109,7 +108,6 @@ if TYPE_CHECKING:
 
     __version__: str
 
-__path__.append(os.path.join(__path__[0], "_deprecated"))
 __all__ = [
     "AlreadyExistsError",
     "AnyOf",

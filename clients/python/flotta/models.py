@@ -363,5 +363,3 @@ class Call:
 
 Request = Get | Put | Delete
 """One request in a batch. Signatures refer to it as `AnyRequest`."""
-Operation = Request
-"""An alias of `Request`, kept for backward compatibility."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any
 
 from flotta_replica.errors import CommandError, MachineError, UnknownCommandError, reduce_error
@@ -17,20 +16,10 @@ __all__ = [
     "MachineError",
     "OutcomeUnknown",
     "ReadOnlyError",
-    "Rejection",
     "Unavailable",
     "UnknownCommandError",
     "WrongLoop",
 ]
-
-
-@dataclass(frozen=True, slots=True)
-class Rejection:
-    """The result of a refused command in earlier releases. It is kept for programs that import it."""
-
-    code: str
-    message: str
-    detail: Any = None
 
 
 class DatabaseError(Exception):

@@ -1,13 +1,5 @@
-"""The public module of `Registry`, which holds the commands of a database or the functions of a cluster. Its other
-names are kept for programs of earlier releases."""
+"""The public module of `Registry`, which holds the commands of a database or the functions of a cluster."""
 
-from flotta_replica.registry import (
-    RAISE_REVISIONS,
-    RAISE_WIRE,
-    TIME_COMMAND,
-    MembersHook,
-    Registry,
-    raise_revisions,
-)
+from flotta_replica.registry import Registry
 
-__all__ = ["RAISE_REVISIONS", "RAISE_WIRE", "TIME_COMMAND", "MembersHook", "Registry", "raise_revisions"]
+__all__ = ["Registry"]

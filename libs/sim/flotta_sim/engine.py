@@ -15,7 +15,7 @@ import random
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import chain, islice
+from itertools import chain
 
 from flotta_consensus.api import Failpoints, NoFailpoints
 from flotta_replica.api import GapSource, Row, SlicedView, SlowStep
@@ -171,11 +171,6 @@ class SimFrozenView(SimView):
 
     def stream_ranges(self, ranges: KeyRanges, on_slow: SlowStep | None = None) -> Iterator[Row]:
         return merge_scans(self, ranges)
-
-    def merge_keys(self, ranges: KeyRanges, on_slow: object = None) -> Callable[[int], list[bytes]]:
-        """Deprecated: use `stream_ranges`. The result returns so many further keys."""
-        rows = self.stream_ranges(ranges)
-        return lambda count: [key for key, _ in islice(rows, count)]
 
     def close(self) -> None:
         self._frozen = None

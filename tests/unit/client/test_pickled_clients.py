@@ -2,7 +2,6 @@
 
 import asyncio
 import pickle
-import pickletools
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 
@@ -66,55 +65,3 @@ def test_a_copy_has_none_of_the_locks(monkeypatch):
 def test_smart_client_and_errors_can_be_pickled():
     assert copied(Client.smart("127.0.0.1:1", internal_token="t"))._calls.connections
     assert copied(FlottaError("why", shard_id="t1-0")).shard_id == "t1-0"
-
-
-async def test_a_pickle_with_the_module_names_of_earlier_builds_loads(gateway, tmp_path, monkeypatch):
-    (tmp_path / "token").write_text("secret")
-    monkeypatch.setenv("FLOTTA_TOKEN_FILE", str(tmp_path / "token"))
-    data = pickle.dumps(
-        (original := AsyncClient(gateway.address), original.table("default", int), TlsFiles(ca_file="ca.pem")),
-        protocol=0,
-    )
-    for now, earlier in (
-        (b"flotta._core.values", b"flotta.values"),
-        (b"flotta._core.token_file", b"flotta.token_file"),
-        (b"flotta._core.arguments", b"flotta.arguments"),
-        (b"flotta._core.request_ids", b"flotta.write_ids"),
-        (b"flotta_runtime.tls.tls_files", b"flotta_runtime.security.tls_files"),
-    ):
-        assert now in data
-        data = data.replace(now, earlier)
-    client, numbers, files = pickle.loads(data)
-    async with client:
-        await client.put("k", "1")
-        assert (await client.get("k")).value == b"1"
-        assert (await numbers.get("k")).value == 1
-    assert files == TlsFiles(ca_file="ca.pem")
-
-
-@pytest.mark.parametrize(("kind", "side"), [(Client, b"_sync"), (AsyncClient, b"_async")])
-def test_queues_and_indexes_of_earlier_releases_load(kind, side, gateway):
-    client = kind(gateway.address)
-    handles = (client.queue("mail"), client.table("users", dict).index("by_name"))
-    data = pickle.dumps(handles, protocol=2)  # it names modules as lines, without a length
-    for now, earlier in (
-        (side + b".queues.queues\n", side + b".queues\n"),
-        (side + b".indexes.indexes\n", side + b".indexes\n"),
-        (b"_core.queues.queue_spec\n", b"_core.queue_spec\n"),
-    ):
-        assert now in data
-        data = data.replace(now, earlier)
-    loaded = pickle.loads(data)
-    assert [type(handle) for handle in loaded] == [type(handle) for handle in handles]
-    assert [handle.name for handle in loaded] == ["mail", "by_name"]
-
-
-@pytest.mark.parametrize(("kind", "side"), [(Client, "flotta._sync"), (AsyncClient, "flotta._async")])
-def test_modules_that_released_pickles_name_are_not_moved(kind, side):
-    client = kind("127.0.0.1:1")
-    users = client.table("users", dict)
-    data = pickle.dumps((client, users, users.index("by_name"), client.queue("mail")), protocol=2)
-    modules = {name.split()[0] for opcode, name, _ in pickletools.genops(data) if opcode.name == "GLOBAL"}
-    sided = ("calls", "client", "connections", "gateways", "indexes.indexes", "queues.queues", "tables")
-    shared = ("flotta._core.request_ids", "flotta._core.values", "flotta._core.queues.queue_spec")
-    assert modules >= {*(f"{side}.{name}" for name in sided), *shared, "flotta_cluster.queue_rows"}

@@ -21,7 +21,7 @@ SAMPLES = {
 }
 
 
-@pytest.mark.parametrize("name", sorted({*errors.__all__, *SAMPLES} - {"Rejection"}))
+@pytest.mark.parametrize("name", sorted({*errors.__all__, *SAMPLES}))
 def test_an_error_survives_pickling(name: str) -> None:
     error = SAMPLES.get(name) or getattr(errors, name)("what happened")
     error.add_note("a note")

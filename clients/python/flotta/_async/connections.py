@@ -38,7 +38,7 @@ class AsyncConnections:
     `connection_factory` may redirect the client.
     """
 
-    _access: tuple[Sequence[str], Tls | None, Token] | None = None  # a plain tuple, which any release can unpickle
+    _access: tuple[Sequence[str], Tls | None, Token] | None = None
     is_of_adapter = False  # then its calls are not the program's, which has no way to make them through a transaction
 
     def __init__(self, make: Callable[[], Cluster], addresses: Sequence[str] = (), is_implicit: bool = False) -> None:
@@ -89,7 +89,6 @@ class AsyncConnections:
 
     def __setstate__(self, state: dict[str, object]) -> None:
         """A process pool unpickles the client for each task, so a copy inherits the connections of a dead twin."""
-        self.__dict__.update(_is_implicit=False, _redirects={}, is_same_cluster={})  # earlier releases lack these
         self.__dict__.update(state)
         twin, by_owner = _copies.pop(self._identity, (None, {}))
         if twin is not None and twin() is None:

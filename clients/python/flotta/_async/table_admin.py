@@ -160,8 +160,6 @@ def _checked_value(name: str, value: Any) -> object:
     option = OPTIONS[name]
     if option.kind is int:
         return arguments.count(name, value, option.maximum, "for the cluster's limit")
-    if name == "read_only" and isinstance(value, int):  # existing programs may pass 0 or 1
-        return bool(value)
     return arguments.flag(name, value) if option.kind is bool else arguments.text(name, value)
 
 

@@ -6,7 +6,7 @@ Invariant: it has no value, token or error message. Messages can quote keys and 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from typing import Final
 
 from flotta._core.plain_text import single_line
@@ -45,16 +45,6 @@ class CallInfo:
             words.append(f"outcome={self.outcome}")
         words.append(f"duration_ms={self.duration_ms:.1f}")
         return single_line(" ".join(words).encode(errors="backslashreplace"))
-
-
-def _restore_fields(call: CallInfo, values: list[object]) -> None:
-    """A pickle has the values in the order of the fields, and one of an earlier release lacks the last ones."""
-    for position, field in enumerate(fields(call)):
-        object.__setattr__(call, field.name, values[position] if position < len(values) else field.default)
-
-
-# Early releases of Python 3.11 replace a `__setstate__` in the body of a frozen dataclass with slots.
-CallInfo.__setstate__ = _restore_fields  # type: ignore[attr-defined]
 
 
 @dataclass(slots=True)

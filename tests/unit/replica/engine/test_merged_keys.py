@@ -4,7 +4,6 @@ from contextlib import closing
 from itertools import islice
 from random import Random
 
-from flotta_embedded.testing import SimEngine
 from flotta_replica.engine.gaps import FrozenGapView, Gaps, GapView
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.merged_keys import KeyRanges
@@ -50,11 +49,3 @@ def test_merge_reports_tombstones_as_a_gap(tmp_path):
             with closing(FrozenGapView(engine.freeze("s"), GapView(engine.view("s"), gaps), gaps)) as view:
                 assert [key for key, _ in view.stream_ranges(KeyRanges(b"i", HEADS, b"", b""))] == [b"ib#", b"ib#z"]
             assert gaps.after(deleted[0]) == b"ib#z"
-
-
-def test_simulated_view_keeps_its_earlier_method():
-    engine = SimEngine()
-    engine.create("s")
-    engine.write("s", [(b"ia#2", b""), (b"ib#1", b"")], ())
-    next_keys = engine.freeze("s").merge_keys(KeyRanges(b"i", HEADS, b"", b""))
-    assert [next_keys(1), next_keys(9)] == [[b"ib#1"], [b"ia#2"]]
