@@ -39,7 +39,6 @@ ANY_PORT = "127.0.0.1:0"
 SERVICES = ("coordinators", "storage nodes", "gateways", "admin service")
 SETTINGS = {"regatta_": "regatta_metrics", "raftnode_": "regatta_metrics", "flotta_trace_": "otlp_endpoint"}
 """Prefixes of metrics that exist only with this setting."""
-FORMER = "The former name of "
 
 HEAD = """# Metrics
 
@@ -68,15 +67,10 @@ def page() -> str:
             where.setdefault(family, []).append(service)
     groups: dict[str, list[Family]] = {}
     for family, services in sorted(where.items(), key=lambda found: (-len(found[1]), SERVICES.index(found[1][0]))):
-        if not family.meaning.startswith(FORMER):
-            groups.setdefault(_title(family.name, services), []).append(family)
+        groups.setdefault(_title(family.name, services), []).append(family)
     parts = [HEAD]
     for title, families in groups.items():
         parts += [f"## {title}\n", _table(families)]
-    former = sorted((family.name, family.meaning) for family in where if family.meaning.startswith(FORMER))
-    rows = [f"| `{name}` | `{meaning.removeprefix(FORMER).rstrip('.')}` |" for name, meaning in former]
-    parts += ["## Earlier names\n", "These former names are still served, for compatibility.\n"]
-    parts += ["\n".join(["| earlier name | name |", "|---|---|", *rows, ""])]
     return "\n".join(parts)
 
 

@@ -430,12 +430,11 @@ class CoordinatorApp:
             ),
         )
         for name, text, read in counters:
-            self.metrics.read_counter(name, text, read, formerly=name.removesuffix("_total"))
+            self.metrics.read_counter(name, text, read)
         self.metrics.read_counter(
             "flotta_coordinator_applied_entries_total",
             "Entries of the coordinators' log applied by this coordinator, counted from the start of the log.",
             self.node.group.applied_index,
-            formerly="flotta_coordinator_applied_index",
         )
 
 

@@ -100,7 +100,7 @@ class Telemetry:
             ("flotta_gateway_link_operations_total", "Requests sent to storage nodes."): lambda: pool.sent()[1],
         }
         for (name, text), read in counters.items():
-            self._metrics.read_counter(name, text, read, formerly=name.removesuffix("_total"))
+            self._metrics.read_counter(name, text, read)
         self._metrics.read_counter(
             "flotta_gateway_watch_changes_total",
             "Changes sent, counted for each watch that got them.",

@@ -79,7 +79,7 @@ async def test_unreachable_collector_fails_no_request(cluster: Cluster, monkeypa
     traceparent = f"00-{TRACE}-{CLIENT}-01"
     (written,) = await cluster.settle(put(b"k", b"v", traceparent=traceparent))
     assert written.code == Status.OK
-    await cluster.until(lambda: (node.metrics.registry.get_sample_value("flotta_trace_spans_dropped") or 0) > 0)
+    await cluster.until(lambda: (node.metrics.registry.get_sample_value("flotta_trace_spans_dropped_total") or 0) > 0)
 
 
 async def test_compaction_frees_the_space_of_deleted_rows(cluster: Cluster) -> None:
@@ -92,7 +92,7 @@ async def test_compaction_frees_the_space_of_deleted_rows(cluster: Cluster) -> N
 
     async def compacted(expected: int) -> int:
         """Bytes in files, once so many replicas were compacted."""
-        await cluster.until(lambda: value_of("flotta_storage_compactions") == expected)
+        await cluster.until(lambda: value_of("flotta_storage_compactions_total") == expected)
         assert node.backend is not None
         return (await asyncio.to_thread(node.backend.engine.statistics))["table_bytes"]
 
@@ -135,5 +135,5 @@ async def test_node_warns_about_tombstones_until_a_compaction(cluster: Cluster) 
     assert value_of("flotta_storage_rows_returned_total") == stats.scan_counts.returned > 0
     assert (value_of("flotta_storage_memtable_bytes") or 0) > 0
     await cluster.shards("node-1").Compact(pb.CompactRequest(), metadata=token_metadata(TOKEN))
-    await cluster.until(lambda: value_of("flotta_storage_compactions") == 1)
+    await cluster.until(lambda: value_of("flotta_storage_compactions_total") == 1)
     assert await passed() < len(keys)

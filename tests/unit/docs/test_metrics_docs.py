@@ -11,7 +11,6 @@ ROOT = Path(__file__).resolve().parents[3]
 def test_every_documented_metric_exists_in_the_source() -> None:
     sources = [path for folder in ("libs", "services") for path in (ROOT / folder).rglob("*.py")]
     made = {name for path in sources for name in re.findall(r'"(flotta_[a-z_]+)"', path.read_text())}
-    made |= {name.removesuffix("_total") for name in made}  # as `formerly` has them
     named = {
         (page.name, name)
         for page in (ROOT / "docs").rglob("*.md")

@@ -70,26 +70,13 @@ class LoopCounter(Collector):
 class ReadCounter(Collector):
     """A counter whose value `read` returns when scraped; `name` ends in _total."""
 
-    def __init__(self, name: str, documentation: str, read: Callable[[], float], formerly: str = "") -> None:
+    def __init__(self, name: str, documentation: str, read: Callable[[], float]) -> None:
         self._name = name
         self._documentation = documentation
         self._read = read
-        self._formerly = formerly
 
     def collect(self) -> Iterator[Metric]:
-        value = self._read()
-        yield CounterMetricFamily(self._name, self._documentation, value=value)
-        if self._formerly:
-            yield former_metric(self._formerly, self._name, [({}, value)])
-
-
-def former_metric(name: str, now: str, samples: Iterable[tuple[dict[str, str], float]]) -> Metric:
-    """A metric under its former name, so that dashboards continue to work. It has no type, because names of counters
-    end in _total."""
-    family = Metric(name, f"The former name of {now}.", "unknown")
-    for labels, value in samples:
-        family.add_sample(name, labels, value)
-    return family
+        yield CounterMetricFamily(self._name, self._documentation, value=self._read())
 
 
 def buckets_of(bounds: Iterable[float], counts: Iterable[int]) -> list[tuple[str, float]]:
@@ -172,9 +159,9 @@ class Metrics:
         self.registry.register(counter)
         return counter
 
-    def read_counter(self, name: str, documentation: str, read: Callable[[], float], *, formerly: str = "") -> None:
-        """Register a counter whose value is read at each scrape. `formerly`: the metric's name in earlier releases."""
-        self.registry.register(ReadCounter(name, documentation, read, formerly))
+    def read_counter(self, name: str, documentation: str, read: Callable[[], float]) -> None:
+        """Register a counter whose value is read at each scrape."""
+        self.registry.register(ReadCounter(name, documentation, read))
 
     def loop_histogram(self, name: str, documentation: str, buckets: Sequence[float]) -> LoopHistogram:
         histogram = LoopHistogram(name, documentation, buckets)

@@ -88,16 +88,12 @@ class Tracer:
 
     def watch(self, metrics: Metrics) -> None:
         metrics.read_counter(
-            "flotta_trace_spans_sent_total",
-            "Spans accepted by the collector.",
-            lambda: self._exporter.sent,
-            formerly="flotta_trace_spans_sent",
+            "flotta_trace_spans_sent_total", "Spans accepted by the collector.", lambda: self._exporter.sent
         )
         metrics.read_counter(
             "flotta_trace_spans_dropped_total",
             "Spans that were dropped.",
             lambda: self._exporter.failed + self._overflowed,
-            formerly="flotta_trace_spans_dropped",
         )
 
     def begin(self, name: str, traceparent: str, tracestate: str = "") -> Span | None:

@@ -12,7 +12,6 @@ from typing import Final
 
 from flotta_cluster.hashing import table_of
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
-from flotta_runtime.monitoring.metrics import former_metric
 from flotta_runtime.monitoring.top_counters import OTHERS, TopCounts
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -63,7 +62,6 @@ class TableMetrics(ReplicaMetrics):
         for labels, count in applied:
             counter.add_metric(tuple(labels.values()), count)
         yield counter
-        yield former_metric(APPLIED.removesuffix("_total"), APPLIED, applied)
         for name, text, counts in (
             ("flotta_storage_table_replicas", "Replicas of the table on this node.", replicas),
             ("flotta_storage_table_shards_led", "Shards of the table whose leader is on this node.", led),

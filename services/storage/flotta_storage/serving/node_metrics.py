@@ -147,7 +147,7 @@ class NodeMetrics:
             ),
         )
         for name, text, read in grown:
-            self._metrics.read_counter(name, text, read, formerly=name.removesuffix("_total"))
+            self._metrics.read_counter(name, text, read)
         if (repairs := backend.repairs) is not None:
             gauge("flotta_storage_damaged_replicas", "Replicas with rows that cannot be read.").set_function(
                 lambda: repairs.open

@@ -20,7 +20,7 @@ def full() -> Metrics:
     for number in range(300):
         counter.labels(f'"{number}"\n').inc(number)
         histogram.labels(number).observe(number)
-    metrics.read_counter("flotta_read_total", "Read.", lambda: 5, formerly="flotta_read")
+    metrics.read_counter("flotta_read_total", "Read.", lambda: 5)
     metrics.loop_histogram("flotta_loop_seconds", "Of the loop.", (1, 2)).observe(1)
     metrics.gauge("flotta_empty", "Without a series.", ("kind",))
     return metrics

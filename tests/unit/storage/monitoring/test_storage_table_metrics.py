@@ -46,7 +46,6 @@ def test_replicas_are_counted_by_the_names_of_their_tables() -> None:
     ]
     node = Node(*there, leading=frozenset({1, 10}), names=names)
     assert node.values("flotta_storage_table_applied_entries_total") == {"default": 11, "orders": 100}
-    assert node.values("flotta_storage_table_applied_entries") == {"default": 11, "orders": 100}
     assert node.values("flotta_storage_table_replicas") == {"default": 2, "orders": 2}
     assert node.values("flotta_storage_table_shards_led") == {"default": 1, "orders": 1}
 
