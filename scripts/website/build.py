@@ -15,7 +15,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from scripts.website import navigation, redirects, search
+from scripts.website import navigation, search
 
 ROOT = Path(__file__).resolve().parents[2]
 REQUIREMENTS = ROOT / "scripts" / "website" / "requirements.txt"
@@ -131,7 +131,6 @@ def main() -> int:
     run(program, "build", "--strict", folder=STAGE)
     shutil.rmtree(SITE, ignore_errors=True)
     (STAGE / "site").rename(SITE)
-    redirects.write(SITE / "docs")
     search.install(SITE)
     print(f"{SITE.relative_to(ROOT)} is built; to read it: python3 -m http.server --directory {SITE.relative_to(ROOT)}")
     return 0

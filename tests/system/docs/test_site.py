@@ -51,14 +51,11 @@ FIRST_HITS = {
 }
 
 
-def check_redirects_and_search(site: str) -> None:
+def check_search(site: str) -> None:
     """The search depends on Zensical's messages, so this notices when they change."""
     with chromium() as browser:
         page = browser.new_page()
-        page.goto(f"{site}/docs/sdk.html#urls", wait_until="commit")
-        page.wait_for_url("**/reference/sdk.html#urls")
-        page.goto(f"{site}/docs/modelling.html#unique-values-across-shards", wait_until="commit")
-        page.wait_for_url("**/how-to/modelling/unique-values.html#unique-values-across-shards")
+        page.goto(f"{site}/docs/how-to/modelling/unique-values.html")
         page.locator(".md-search__button").click()
         for query, title in FIRST_HITS.items():
             page.get_by_role("combobox").fill(query)
@@ -79,6 +76,6 @@ def test_the_site_is_built_and_needs_no_other_server() -> None:
     with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=SITE)) as server:
         Thread(target=server.serve_forever).start()
         try:
-            check_redirects_and_search(f"http://127.0.0.1:{server.server_port}")
+            check_search(f"http://127.0.0.1:{server.server_port}")
         finally:
             server.shutdown()
