@@ -27,7 +27,6 @@ PYTHON = ".venv/bin/python"
 OUTPUT = Path("build/nightly")
 OTHER_RELEASE = OUTPUT / "other-release"
 FUZZ_CORPUS = Path("native/fuzz/corpus")
-FEATURES = "libs/cluster/flotta_cluster/features.py"
 STORED_COUNTS = "bench/counts/stored.json"
 COUNTS_NOT_COMPARABLE = 3  # an exit code of `python -m bench counts`
 
@@ -165,12 +164,6 @@ def list_commits(*filters: str) -> list[str]:
     return git("log", "--format=%h", *filters).split() if has_history else []
 
 
-def release_level(commit: str) -> int:
-    """The highest level of a `Feature` in that commit."""
-    levels = re.findall(r"^    [A-Z_]+ = (\d+),", git("show", f"{commit}:{FEATURES}"), re.MULTILINE)
-    return max(map(int, levels))
-
-
 def build_commit(commit: str, folder: Path, kind: str = "quick") -> None:
     """Builds in a clone: a worktree would stay registered after `make clean`."""
     if not (folder / ".git").exists():
@@ -183,13 +176,13 @@ def build_commit(commit: str, folder: Path, kind: str = "quick") -> None:
 
 
 def build_other_release() -> None:
-    """Builds the last release of a lower level. From one of the same level, there would be no upgrade to hold."""
-    for commit in list_commits("-G^RELEASE = ", "HEAD", "--", "version.py"):
-        if release_level(commit) < release_level("HEAD"):
-            print(f"other release: {commit}", flush=True)
-            build_commit(commit, OTHER_RELEASE)
-            return
-    raise SystemExit("error: found no release of a lower level; fetch the full git history, or set OTHER=/path")
+    """Builds the last release before HEAD, which may itself be a release."""
+    releases = list_commits("-G^RELEASE = ", "HEAD", "--", "version.py")
+    earlier = [commit for commit in releases if not git("rev-parse", "HEAD").startswith(commit)]
+    if not earlier:
+        raise SystemExit("error: found no earlier release; fetch the full git history, or set OTHER=/path")
+    print(f"other release: {earlier[0]}", flush=True)
+    build_commit(earlier[0], OTHER_RELEASE)
 
 
 def check_counts() -> int:

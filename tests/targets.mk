@@ -60,14 +60,9 @@ compose-test: container-engine wheels ## test the Docker Compose cluster end to 
 test-frameworks: build ## run upstream framework tests against flotta.contrib (minutes); ONLY=django selects one, INTO=python3.13 the interpreter
 	$(PYTHON) scripts/test_frameworks.py --only "$(ONLY)" --python "$(INTO)" $(SEEDS:%=--seeds %) $(SIM_BASE:%=--base %)
 
-mixed-releases: build ## test a cluster that mixes this release with the built checkout OTHER=/path (15 minutes; needs root)
+mixed-releases: build ## test a cluster that mixes this release with the previous one, built in OTHER=/path (15 minutes; needs root)
 	$(PYTHON) tests/releases/mixed_queue.py $(OTHER)
-	$(PYTHON) tests/releases/mixed_queue_limits.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_workers.py $(OTHER)
-	$(PYTHON) tests/releases/mixed_groups.py $(OTHER)
-	$(PYTHON) tests/releases/mixed_queries.py $(OTHER)
-	$(PYTHON) tests/releases/mixed_extended_puts.py $(OTHER)
-	$(PYTHON) tests/releases/mixed_roster.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_hold.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_hold.py $(OTHER) --machines 3
 	$(PYTHON) tests/releases/mixed_hold.py $(OTHER) --machines 3 --grow

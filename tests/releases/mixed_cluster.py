@@ -40,6 +40,7 @@ from flotta.errors import FlottaError
 from flotta_runtime.tls.process_tls import TlsFiles
 
 from tests.harness.client.command_line import Operator
+from tests.harness.cluster.other_release import start_other_release
 from tests.harness.cluster.process_cluster import ProcessCluster, replicas_equal, until
 from tests.releases.recording.release_log import KINDS, digest_of_rows
 from tests.releases.recording.release_replica import Stored, stored_replicas
@@ -47,7 +48,7 @@ from tests.releases.recording.release_wire import OWN
 
 CLOCK_SOURCE = Path(__file__).parent / "moved_clock.c"
 STEP_S = 50  # an id may be a minute ahead of a shard's time
-REST_S = 2  # then nodes hear of each other's clocks; until they agree older releases stamp no time
+REST_S = 2  # then nodes hear of each other's clocks
 PAUSE_S = 13 * 60
 SHARDS = 4
 ROWS = 100  # of the table that is made in the end
@@ -114,7 +115,7 @@ class Load:
                         await client.delete(key)
                     elif chosen.random() < 0.2:
                         await client.put(key[:6], request_id, request_id=request_id)
-                    elif chosen.random() < 0.3:  # refused across shards while a release before 0.4.0 takes part
+                    elif chosen.random() < 0.3:
                         await client.transact(partial(move, key, f"key-{chosen.randrange(2_000)}"))
                         self.outcomes["of these, transactions"] += 1
                     else:
@@ -146,10 +147,7 @@ class MixedCluster:
         self._upgraded: set[str] = set()
 
     async def start(self) -> None:
-        words = (self._other / ".venv/bin/python", self._other / "scripts/local_cluster.py", "start", *EARLIER)
-        starting = await asyncio.create_subprocess_exec(*words, env=self.processes.environment)
-        if await starting.wait():
-            raise RuntimeError("the other release does not start")
+        await start_other_release(self.processes, self._other, *EARLIER)
         await self.processes.command("start")
         await self.processes.command("bootstrap")
 
@@ -223,20 +221,16 @@ class MixedCluster:
             print(f"{name} froze: its transfers were whole after {time.monotonic() - began_s:.1f} s", flush=True)
 
     async def enqueue_jobs(self, client: AsyncClient) -> None:
-        """While one node is of the other release. If that has no queues, it stores jobs, and takes are refused."""
+        """While one node is of the other release."""
         queue = client.queue("mail", int)
         await queue.put_many(range(ROWS), timeout_ms=60_000)
         self._queue_shards = 1
-        try:
-            async with queue.consume() as consumer:
-                jobs = await consumer.take(ROWS // 2, timeout_ms=5_000)
-                await consumer.release(jobs)
-            outcome = f"got {len(jobs)} jobs"
-        except FlottaError as error:
-            jobs, outcome = [], f"raised {error!r}"
-        if bool(jobs) != (self._other / "proto/flotta/queues.proto").exists():
-            raise RuntimeError(f"a take beside the other release {outcome}")
-        print(f"a take beside the other release {outcome}", flush=True)
+        async with queue.consume() as consumer:
+            jobs = await consumer.take(ROWS // 2, timeout_ms=60_000)
+            await consumer.release(jobs)
+        if not jobs:
+            raise RuntimeError("a take beside the other release got no job")
+        print(f"a take beside the other release got {len(jobs)} jobs", flush=True)
 
     async def consume_jobs(self, client: AsyncClient) -> None:
         """Once every process is of this release."""
@@ -318,8 +312,7 @@ async def run(folder: Path, other: Path, clock: Clock) -> None:
             await cluster.reshard(2 * SHARDS)
             await cluster.upgrade("node-2")
             await cluster.pass_time(20)
-            if (other / "proto/flotta/cross_shard.proto").exists():
-                await cluster.recover_transactions()
+            await cluster.recover_transactions()
             await cluster.reshard(SHARDS)
             for name in ("coordinator-2", "coordinator-3"):
                 await cluster.upgrade(name)

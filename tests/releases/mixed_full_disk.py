@@ -23,6 +23,7 @@ from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.tls.process_tls import TlsFiles
 
 from tests.harness.cluster.faults import fill_except, small_disk
+from tests.harness.cluster.other_release import start_other_release
 from tests.harness.cluster.process_cluster import ProcessCluster, until
 
 LEADER = "node-1"
@@ -32,13 +33,6 @@ FOLLOWERS = (OLD_FOLLOWER, NEW_FOLLOWER)
 DISK_MEGABYTES = 192
 LEFT_BYTES = 64 << 20  # less than the reserve, which is half of so small a disk
 CALL_TIMEOUT_S = 10
-
-
-async def start_other_release(cluster: ProcessCluster, other: Path, names: list[str]) -> None:
-    command = (other / ".venv/bin/python", other / "scripts/local_cluster.py", "start", *names)
-    process = await asyncio.create_subprocess_exec(*command, env=cluster.environment, stdout=asyncio.subprocess.DEVNULL)
-    if await process.wait():
-        raise RuntimeError("the other release does not start")
 
 
 async def upgrade_leader(cluster: ProcessCluster) -> None:
@@ -86,16 +80,15 @@ async def check_guard(cluster: ProcessCluster, gateway: KvGatewayStub) -> None:
 
 async def run(folder: Path, other: Path, coordinator_release: str) -> None:
     cluster = ProcessCluster(folder, coordinators=1, shards=1, gateways=1)
-    older = [LEADER, OLD_FOLLOWER]
     with ExitStack() as disks:
         for name in FOLLOWERS:
             disks.enter_context(small_disk(folder / "data" / name, DISK_MEGABYTES))
         try:
             if coordinator_release == "other":
-                await start_other_release(cluster, other, ["coordinator-1"])
+                await start_other_release(cluster, other, "coordinator-1")
             else:
                 await cluster.command("start", "coordinator-1")
-            await start_other_release(cluster, other, older)
+            await start_other_release(cluster, other, LEADER, OLD_FOLLOWER)
             await cluster.command("start")
             await cluster.command("bootstrap")
             async with grpc.aio.insecure_channel(cluster.gateway_address(1)) as channel:

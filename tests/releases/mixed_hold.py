@@ -3,7 +3,8 @@
     .venv/bin/python tests/releases/mixed_hold.py /path/to/a/checkout/of/the/other/release [--machines 3 [--grow]]
 
 After each step, every acknowledged write must be there. The other release also restores what this one has archived
-during the hold, and refuses a machine whose upgrade is finished.
+during the hold, and refuses a machine whose upgrade is finished. If both have the same level, the machines go back and
+forth without a hold.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -28,6 +30,7 @@ from unittest import mock
 from flotta import Client
 from flotta.errors import FlottaError
 
+from tests.harness.cluster.other_release import can_hold_upgrade, python_of
 from tests.harness.waiting import wait_until
 from tests.integration.server.loopback_machine import TIMEOUT_S, LoopbackMachine
 
@@ -65,6 +68,10 @@ class Machine(LoopbackMachine):
     def is_held(self) -> bool:
         status = json.loads(self.run("status", "--json").stdout)
         return "upgrade-held" in {finding["kind"] for finding in status["findings"]}
+
+    def archived_until_ms(self) -> int:
+        """0 while the admin service cannot tell."""
+        return json.loads(self.run("archive", "--json").stdout or "{}").get("until_ms") or 0
 
     def digests(self) -> dict[Path, bytes]:
         paths = (path for path in self.data.rglob("*") if path.is_file())
@@ -148,6 +155,13 @@ def install(machines: Sequence[Machine], other: Path, archive: Path) -> Client:
     return client
 
 
+def replace_release(machines: Sequence[Machine], python: Path) -> None:
+    for machine in machines:
+        machine.stop()
+        machine.start_with(python)
+        wait_until_healthy(machine)
+
+
 def upgrade(machines: Sequence[Machine], load: Load) -> None:
     """The first machine follows the guide, the second gets the flag itself, and the third is started without it."""
     for number, machine in enumerate(machines):
@@ -178,6 +192,7 @@ def work_while_held(machine: Machine, client: Client) -> None:
 def go_back(machines: Sequence[Machine], other: Path, load: Load, client: Client) -> None:
     """The last machine is killed, so the other release also replays the log that this one wrote."""
     archived = load.rows()
+    archived_ms = time.time() * 1000
     for machine in machines:
         if machine is machines[-1]:
             machine.kill()
@@ -193,6 +208,7 @@ def go_back(machines: Sequence[Machine], other: Path, load: Load, client: Client
         job.ack()
     last = machines[-1]
     wait_until(partial(last.run, "check"), "the replicas match", TIMEOUT_S, accept=lambda run: run.returncode == 0)
+    wait_until(last.archived_until_ms, "the archive catches up", TIMEOUT_S, accept=lambda ms: ms > archived_ms)
     last.output("restore", "archive", "--table", "rows", "--as", "from-archive", "--wait")
     check_rows(client, "from-archive", archived)
     machines[0].output("restore", "while-held", "--table", "created-while-held", "--as", "from-backup", "--wait")
@@ -201,10 +217,7 @@ def go_back(machines: Sequence[Machine], other: Path, load: Load, client: Client
 
 def go_forward(machines: Sequence[Machine], load: Load) -> None:
     """Without the flag: the hold is still stored."""
-    for machine in machines:
-        machine.stop()
-        machine.start_with(THIS)
-        wait_until_healthy(machine)
+    replace_release(machines, THIS)
     wait_until(machines[0].is_held, "status shows the hold", TIMEOUT_S)
     load.check("held again")
 
@@ -248,12 +261,17 @@ def main(other: Path, folder: Path, machine_count: int, *, grows: bool) -> None:
         cleanup.callback(load.stopping.set)
         writers = [pool.submit(load.run, kind) for kind in load.acknowledged]
         load.check("before")
-        upgrade(founders, load)
+        can_hold = can_hold_upgrade(other)
+        if can_hold:
+            upgrade(founders, load)
+        else:
+            replace_release(founders, THIS)
         join(machines[0], machines[len(founders) :], THIS)
         work_while_held(machines[0], client)
         go_back(machines, other, load, client)
-        go_forward(machines, load)
-        finish(machines, other, load)
+        if can_hold:
+            go_forward(machines, load)
+            finish(machines, other, load)
         load.stopping.set()
         for writer in writers:
             writer.result()
@@ -269,4 +287,4 @@ if __name__ == "__main__":
     parser.add_argument("--grow", action="store_true", help="all machines but the first join during the hold")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as temporary:
-        main(arguments.other.resolve() / ".venv/bin/python", Path(temporary), arguments.machines, grows=arguments.grow)
+        main(python_of(arguments.other.resolve()), Path(temporary), arguments.machines, grows=arguments.grow)

@@ -20,6 +20,7 @@ from flotta import AsyncClient
 from flotta.command_line.admin_api import AdminApi
 from flotta_runtime.tls.process_tls import TlsFiles
 
+from tests.harness.cluster.other_release import python_of, start_other_release
 from tests.harness.cluster.process_cluster import ProcessCluster, until
 from tests.releases import mixed_queue_client
 
@@ -33,7 +34,7 @@ class QueueClients:
     """Processes of both releases."""
 
     def __init__(self, cluster: ProcessCluster, other: Path) -> None:
-        self.pythons = {"other": other / ".venv/bin/python", "this": Path(sys.executable)}
+        self.pythons = {"other": python_of(other), "this": Path(sys.executable)}
         self._addresses = [cluster.gateway_address(1), cluster.gateway_address(2)]
         self._started: list[asyncio.subprocess.Process] = []
 
@@ -115,10 +116,7 @@ async def run(folder: Path, other: Path) -> None:
     clients = QueueClients(cluster, other)
     led: set[str] = set()
     try:
-        words = (clients.pythons["other"], other / "scripts/local_cluster.py", "start", *EARLIER)
-        starting = await asyncio.create_subprocess_exec(*words, env=cluster.environment)
-        if await starting.wait():
-            raise RuntimeError("the other release does not start")
+        await start_other_release(cluster, other, *EARLIER)
         await cluster.command("start")
         await cluster.command("bootstrap")
         async with AsyncClient(cluster.gateway_address(2), timeout_ms=60_000) as client:
@@ -137,9 +135,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("other", type=Path, help="a checkout of the other release")
     other = parser.parse_args().other.resolve()
-    if not (other / "proto/flotta/queues.proto").exists():
-        print("the other release has no queues")
-        return
     with tempfile.TemporaryDirectory() as folder:
         asyncio.run(run(Path(folder), other))
 

@@ -1,14 +1,14 @@
 """A producer or consumer of `mixed_queue.py`: `mixed_queue_client.py ROLE NAME ADDRESSES`.
 
-Either release runs it, so it uses only what the first release with queues has, and tracing if its release has that.
+Either release runs it, so it uses only what the previous release has.
 """
 
 import sys
 import time
 from functools import partial
-from importlib.util import find_spec
 
-from flotta import Client, LeaseLostError
+from flotta import Client, LeaseLostError, observers
+from opentelemetry.sdk.trace import TracerProvider
 
 JOBS = 200  # of one producer
 REFRESH = "refresh"
@@ -63,17 +63,8 @@ def abandon(client, name):
     sys.stdin.read()
 
 
-def start_tracing():
-    """Markers then have a field that a release up to 0.9.0 does not know."""
-    from flotta import observers
-    from opentelemetry.sdk.trace import TracerProvider
-
-    observers.start_tracing(TracerProvider())
-
-
 if __name__ == "__main__":
-    if find_spec("flotta.observers"):
-        start_tracing()
+    observers.start_tracing(TracerProvider())  # so that markers have all their fields
     role, own_name, addresses = sys.argv[1:]
     with Client(addresses, timeout_ms=60_000) as connected:
         {"produce": produce, "consume": consume, "abandon": abandon}[role](connected, own_name)

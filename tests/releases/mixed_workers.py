@@ -17,6 +17,7 @@ from pathlib import Path
 
 from flotta.local_cluster import look
 
+from tests.harness.cluster.other_release import python_of
 from tests.harness.queues.order_fleet import OrderFleet
 from tests.harness.waiting import wait_until
 
@@ -51,10 +52,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("other", type=Path, help="a checkout of the other release")
     other = parser.parse_args().other.resolve()
-    if not any(other.glob("docs/**/workers.md")):
-        print("the other release has no workers")
-        return
-    other_python = str(other / ".venv/bin/python")
+    other_python = str(python_of(other))
     for release, python in (("the other", other_python), ("this", sys.executable)):
         with ExitStack() as stack:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))

@@ -1,4 +1,4 @@
-"""A cluster that begins as an earlier release, and its faults, upgrades and changes of coordinators, one at a time.
+"""A cluster that begins as the previous release, and its faults, upgrades and changes of coordinators, one at a time.
 
 The upgrade is held, rolled back, repeated, and then finished.
 """
@@ -16,9 +16,10 @@ from tests.campaigns.endurance.call_log import LOG
 from tests.campaigns.endurance.coordinator_changes import COORDINATORS, CoordinatorChanges
 from tests.campaigns.endurance.timeline import fetch_metrics
 from tests.harness.client.command_line import Operator
+from tests.harness.cluster.other_release import start_other_release
 from tests.harness.cluster.process_cluster import ProcessCluster, until
 
-UPGRADE_ORDER = (  # works from every release; tests/releases/mixed_cluster.py upgrades a gateway last
+UPGRADE_ORDER = (  # tests/releases/mixed_cluster.py upgrades a gateway last
     "admin",
     "gateway",
     "gateway-2",
@@ -60,7 +61,7 @@ class UpgradedCluster:
     async def disturb(self, random, workers, stop):
         """Until `stop` is set, and the upgrade is finished. A fault of a worker follows each one of a server."""
         faults = self._draw_faults(random)
-        if not self.is_upgraded:  # an earlier release may refuse a change of the coordinators
+        if not self.is_upgraded:
             for replace in self._replacements():
                 await self._cause(*next(faults), random)
                 await workers.disturb(stop)
@@ -140,9 +141,7 @@ class UpgradedCluster:
         if names[0] not in self._earlier:
             await self.processes.command("start", *names)
             return
-        words = (self._other / ".venv/bin/python", self._other / "scripts/local_cluster.py", "start", *names)
-        starting = await asyncio.create_subprocess_exec(*words, env=self.processes.environment)
-        assert not await starting.wait(), f"{names} of the earlier release do not start"
+        await start_other_release(self.processes, self._other, *names)
 
     async def _wait_until_safe(self, name):
         """So the cluster never has two faults, and no call may fail."""

@@ -28,6 +28,7 @@ from tests.campaigns.production.deployment import (
 )
 from tests.campaigns.production.ledger import Ledger
 from tests.campaigns.production.network import DB_HOSTS
+from tests.harness.cluster.other_release import can_hold_upgrade, python_of
 from tests.harness.docs.guides import Step, steps
 from tests.harness.waiting import wait_until
 
@@ -52,6 +53,7 @@ printf '[Unit]\\nDefaultDependencies=no\\nRequires=disk.service\\nAfter=disk.ser
 printf '[Mount]\\nWhat=/disk\\nWhere=/var/lib/flotta\\nOptions=bind\\n' | sudo tee -a var-lib-flotta.mount
 """
 IS_HELD = Step("sudo flotta status --json | grep upgrade-held")
+IS_NOT_HELD = Step("sudo flotta status --json > status.json; ! grep upgrade-held status.json")
 RESTART_TIMEOUT_MS = 120_000
 BOOT_INTERVAL_S = 15  # so that the first machine runs for a while without a quorum
 
@@ -167,18 +169,20 @@ class Story:
             cluster.grow_to_three()
         db1 = cluster.machines[0]
         timeout_ms = RESTART_TIMEOUT_MS if machines == 1 else None
+        can_hold = can_hold_upgrade(python_of(self._site.checkouts[OTHER_RELEASE]))
+        is_held = IS_HELD if can_hold else IS_NOT_HELD
         with cluster.load("upgrading with a hold, and going back", timeout_ms=timeout_ms):
             db1.do(BACK_UP)
             _install_everywhere(cluster, THIS_RELEASE, HOLD)
-            db1.wait_for(IS_HELD)
+            db1.wait_for(is_held)
             db1.run("sudo flotta table create during-hold; sudo flotta put release new --table during-hold")
             _install_everywhere(cluster, OTHER_RELEASE)
             db1.do(Step("sudo flotta get release --table during-hold", "new"), SHOW_ARCHIVE)
         with cluster.load("upgrading again, and finishing", timeout_ms=timeout_ms):
             _install_everywhere(cluster, THIS_RELEASE, HOLD)
-            db1.wait_for(IS_HELD)
+            db1.wait_for(is_held)
             db1.do(FINISH_UPGRADE, UPGRADED)
-        db1.wait_for(Step("sudo flotta status --json > status.json; ! grep upgrade-held status.json"))
+        db1.wait_for(IS_NOT_HELD)
 
     def mirror(self) -> None:
         cluster = self._three_machines()

@@ -1,4 +1,4 @@
-"""What applications write into a recording. Each release gets the features that it has."""
+"""Writes the application data of a recording. Each release gets the features that it has."""
 
 from __future__ import annotations
 

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 import yaml
-from flotta_cluster.features import Feature
 
 from scripts import nightly
 
@@ -135,11 +134,10 @@ def test_interrupt_stops_all_processes_and_prints_the_table(tmp_path, signal):
 
 
 @pytest.mark.system
-def test_other_release_is_the_last_one_of_a_lower_level(tmp_path, monkeypatch):
-    def commit(version_file, level):
+def test_other_release_is_the_last_one_before_head(tmp_path, monkeypatch):
+    def commit(version_file):
         Path("version.py").write_text(version_file)
-        Path(nightly.FEATURES).write_text(f'    BASE = 0, "shards"\n    NEWEST = {level}, "news"\n')
-        nightly.git("add", "version.py", "Makefile", nightly.FEATURES)
+        nightly.git("add", "version.py", "Makefile")
         nightly.git("-c", "user.name=Test", "-c", "user.email=test@example.com", "commit", "--message", "Change")
 
     def build():
@@ -151,22 +149,14 @@ def test_other_release_is_the_last_one_of_a_lower_level(tmp_path, monkeypatch):
     with pytest.raises(SystemExit, match="set OTHER="):
         build()
     nightly.git("init", "--quiet")
-    Path(nightly.FEATURES).parent.mkdir(parents=True)
-    commit("RELEASE = 1\n", level=9)
+    commit("RELEASE = 1\n")
     with pytest.raises(SystemExit, match="set OTHER="):
         build()
-    commit("RELEASE = 1\n# edited\n", level=9)
-    commit("RELEASE = 2\n", level=10)
+    commit("RELEASE = 1\n# edited\n")
+    commit("RELEASE = 2\n")
     assert build() == "RELEASE = 1\n"
-    commit("RELEASE = 2\n# edited\n", level=10)
-    assert build() == "RELEASE = 1\n"
-    commit("RELEASE = 2\n# edited\n", level=11)
+    commit("RELEASE = 2\n# edited\n")
     assert build() == "RELEASE = 2\n"
-
-
-def test_release_level_is_read_from_the_source(monkeypatch):
-    monkeypatch.setattr(nightly, "git", lambda *_: (nightly.ROOT / nightly.FEATURES).read_text())
-    assert nightly.release_level("HEAD") == max(feature.level for feature in Feature)
 
 
 @pytest.mark.system
