@@ -1,6 +1,6 @@
 """Checks that no code searches or cuts the message of an error, because programs read codes and fields.
 
-Three kinds of code may do so: `older_peers.py`, for releases that send no field; `library_errors.py`, for libraries
+Three kinds of code may do so: `kvdb_errors.py`, for KvDB's servers; `library_errors.py`, for libraries
 that report only text; and the functions in `FOR_DISPLAY`. The check knows a message by its name, such as `details` or
 `str(error)`, and follows assignments within a function. It does not find a message that is passed under another name.
 """
@@ -19,7 +19,7 @@ FOLDERS = ("clients", "libs", "services")
 SKIPPED = (
     "clients/python/flotta/_sync/",
     "libs/proto/",
-    "libs/cluster/flotta_cluster/older_peers.py",
+    "libs/cluster/flotta_cluster/kvdb_errors.py",
     "libs/runtime/flotta_runtime/library_errors.py",
 )
 FOR_DISPLAY: dict[str, str] = {
@@ -35,6 +35,7 @@ FOR_DISPLAY: dict[str, str] = {
     "splitting._explain": "escapes tabs",
     "key_display.sentence": "adds a capital letter and a full stop",
     "messages._with_argument_names": "renames fields",
+    "mirror_failures.without_source": "removes a prefix that Armada's clients do not expect",
     "mirror_reports.is_known": "omits a notice that quotes a problem which is shown anyway",
     "node._guard": "names a failpoint in a simulator's transcript",
     "outside_calls._only_of_transaction": "says that only the transaction wrote nothing",

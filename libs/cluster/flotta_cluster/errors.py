@@ -14,9 +14,13 @@ Invariant: an error whose `effect` is NONE promises that the request was not car
 from __future__ import annotations
 
 import enum
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 from flotta_cluster.error_info import NO_INFO, Effect, ErrorInfo
+
+if TYPE_CHECKING:
+    from flotta_proto.flotta.storage_pb2 import Reply
+    from flotta_proto.kvdb.gateway_pb2 import Status
 
 
 class KvCode(enum.IntEnum):
@@ -38,6 +42,12 @@ class KvCode(enum.IntEnum):
     SHARD_MOVED = 13
     NO_TABLE = 100
     PERMISSION_DENIED = 101
+
+
+def duplicate_index(answer: Reply | Status) -> str:
+    """The unique index that has refused a write; empty for any other answer, such as a write that is in doubt."""
+    is_refused = int(answer.code) in (KvCode.PRECONDITION_FAILED, KvCode.INVALID_ARGUMENT)  # the latter across shards
+    return answer.duplicate_index if is_refused else ""
 
 
 class ServiceError(Exception):

@@ -12,7 +12,7 @@ from functools import partial
 import grpc
 import grpc.aio
 
-from flotta_cluster import errors, older_peers
+from flotta_cluster import errors, kvdb_errors
 from flotta_cluster.error_info import ErrorInfo
 
 LEADER_HINT = "x-leader-hint"
@@ -89,8 +89,8 @@ def _without_info(error: grpc.aio.AioRpcError) -> errors.ServiceError:
 
 
 def _failed_precondition(trailing: grpc.aio.Metadata | None, details: str, shard_id: str | None) -> errors.ServiceError:
-    name = metadata_value(trailing, ERROR_NAME) or older_peers.kvdb_error_name(details)
-    leader = metadata_value(trailing, LEADER_HINT) or older_peers.kvdb_leader_hint(details)
+    name = metadata_value(trailing, ERROR_NAME) or kvdb_errors.error_name(details)
+    leader = metadata_value(trailing, LEADER_HINT) or kvdb_errors.leader_hint(details)
     moved = metadata_value(trailing, NEW_NODE_HINT)
     if name == errors.NotLeader.name or leader is not None:
         return errors.NotLeader(leader, shard_id=shard_id)

@@ -25,10 +25,9 @@ from typing import cast
 from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-from flotta_cluster import older_peers
 from flotta_cluster.backoff import backoff
 from flotta_cluster.error_info import NO_INFO, ErrorInfo
-from flotta_cluster.errors import KvCode, ServiceError
+from flotta_cluster.errors import KvCode, ServiceError, duplicate_index
 
 BACKOFF_MS = 25
 BACKOFF_MS_MAX = 1000
@@ -110,10 +109,10 @@ def failure_of_reply(reply: Reply, address: str, shard_count: int) -> Failure:
         reply.decided,
         reply.mirrored,
         reply.locked,
-        duplicate_index=older_peers.duplicate_index(reply),
-        unknown_kind=older_peers.is_unknown_kind(reply),
+        duplicate_index=duplicate_index(reply),
+        unknown_kind=reply.unknown_kind,
         knows_stuck=reply.knows_stuck,
-        info=older_peers.info_of(reply),
+        info=ErrorInfo.of_message(reply.info),
     )
 
 

@@ -10,7 +10,6 @@ from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
 import grpc
-from flotta_cluster import older_peers
 from flotta_proto.flotta import raft_pb2, raft_pb2_grpc
 from flotta_runtime.threads import to_thread
 
@@ -84,7 +83,7 @@ class SnapshotSender:
         if not receipt.accepted:
             problem = receipt.reason or "the node refused it without a reason"
             self._report(f"snapshot of group {offer.group} to node number {offer.node_num}: {problem}")
-        if older_peers.lacks_space(receipt):
+        if receipt.lacks_space:
             self._refused_until_s[offer.group, offer.to_replica] = time.monotonic() + _REFUSAL_SECONDS
             await asyncio.sleep(_ROOM_AGAIN_SECONDS)  # the host would try again at once
         return receipt.accepted

@@ -15,7 +15,6 @@ from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from pathlib import Path
 
-from flotta_cluster.older_peers import NO_SPACE_FOR_SNAPSHOT
 from flotta_proto.flotta import raft_pb2
 from flotta_runtime import path_checks
 from flotta_runtime.process.disk_account import DiskAccount
@@ -144,7 +143,7 @@ class SnapshotReceiver:
         space = await to_thread(measure, self._account, directory, header.total_bytes)
         need_bytes = header.total_bytes - received_bytes + header.rows_bytes
         if not self._account.claim(self._groups[header.group_id], need_bytes, *space):
-            raise _NoSpace(NO_SPACE_FOR_SNAPSHOT)
+            raise _NoSpace("there is not enough disk space for it")
 
     async def _receive(
         self,

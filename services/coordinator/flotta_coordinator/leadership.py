@@ -143,8 +143,7 @@ class LeaderSession:
             if not disk.shortage:
                 continue
             answer.disk_shortages[name] = disk.shortage
-            if disk.HasField("refuses_puts"):
-                answer.refuses_puts[name] = disk.refuses_puts
+            answer.refuses_puts[name] = disk.refuses_puts
         return answer
 
     def notices_of_others(self, now_ms: int) -> list[tuple[str, NodeNotice]]:

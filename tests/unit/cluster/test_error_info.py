@@ -7,7 +7,6 @@ import grpc.aio
 import pytest
 from flotta_cluster import errors, grpc_errors, retry
 from flotta_cluster.error_info import NO_INFO, Effect, ErrorInfo, ErrorReason
-from flotta_cluster.older_peers import info_of
 
 INFO = ErrorInfo(ErrorReason.VALUE_TOO_LARGE, "items[3].value", 31, 30)
 
@@ -41,7 +40,7 @@ def test_grpc_keeps_the_info_and_the_effect(kind, effect):
 
 def test_reason_of_a_later_release_is_passed_on():
     status = retry.status_of(retry.failure_of_error(errors.InvalidArgument("text", ErrorInfo("NEW_REASON"))))
-    assert info_of(status) == ErrorInfo("NEW_REASON")
+    assert ErrorInfo.of_message(status.info) == ErrorInfo("NEW_REASON")
 
 
 def test_error_without_info_sends_none():

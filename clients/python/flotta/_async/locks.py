@@ -28,7 +28,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Final, cast
 
-from flotta_cluster import older_peers
+from flotta_cluster.errors import LockLost
 from flotta_proto.primatomic import locks_pb2 as pb
 
 from flotta._async.lock_heartbeat import AsyncLockHeartbeat, new_session
@@ -106,7 +106,7 @@ class AsyncHeldLock:
         try:
             await self._locks._call(method, kind, methods=_HOLDERS, changes=True, guard=guard, **fields)
         except FailedPrecondition as error:
-            if older_peers.is_lock_lost(error_name(error), str(error), self.token):
+            if error_name(error) == LockLost.name:
                 self._lease.lose()
             raise
 

@@ -12,7 +12,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from flotta_cluster.older_peers import duplicate_index, info_of
+from flotta_cluster.error_info import ErrorInfo
+from flotta_cluster.errors import duplicate_index
 from flotta_proto.flotta import kv_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.kvdb import gateway_pb2 as pb
@@ -229,7 +230,8 @@ def raise_unless_ok(status: pb.Status) -> None:
     if index := duplicate_index(status):
         raise errors.DuplicateError(status.message, shard_id=status.shard_id, index=index)
     message = _with_argument_names(status.message) or pb.Status.Code.Name(code)
-    raise with_info(ERRORS.get(code, errors.InternalError)(message, shard_id=status.shard_id), info_of(status))
+    error = ERRORS.get(code, errors.InternalError)(message, shard_id=status.shard_id)
+    raise with_info(error, ErrorInfo.of_message(status.info))
 
 
 def _with_argument_names(message: str) -> str:

@@ -20,8 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from flotta_cluster.health.health_call import CHECK, CUT_OFF, RELEASE
-from flotta_cluster.older_peers import is_isolated
+from flotta_cluster.health.health_call import CHECK, CUT_OFF, RELEASE, is_isolated
 from google.protobuf.message import DecodeError
 from h2.exceptions import ProtocolError
 

@@ -6,6 +6,8 @@ request that names a service asks whether the process can do its work (`/readyz`
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 CHECK = "/grpc.health.v1.Health/Check"
 ASK = b""
 SERVING = b"\x08\x01"  # field 1, value 1
@@ -23,6 +25,11 @@ DISK_CODE = "disk"
 # Values of CUT_OFF_CODE:
 PARTIAL_CODE = "partial"  # some shards are out of reach
 ISOLATED_CODE = "isolated"  # most storage nodes are, so any other gateway is probably better
+
+
+def is_isolated(trailers: Mapping[str, str]) -> bool:
+    """Whether a gateway's health check reports that it reaches too few storage nodes to be useful."""
+    return trailers.get(CUT_OFF_CODE) == ISOLATED_CODE
 
 
 def ask(service: str) -> bytes:

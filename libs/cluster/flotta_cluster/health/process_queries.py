@@ -14,7 +14,6 @@ from flotta_proto.flotta.gateways_pb2 import GatewayList
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from google.protobuf.message import DecodeError, Message
 
-from flotta_cluster import older_peers
 from flotta_cluster.health.health_call import (
     ADDRESS,
     ASK,
@@ -27,6 +26,7 @@ from flotta_cluster.health.health_call import (
     REMARK,
     SERVING,
     ask,
+    is_isolated,
 )
 from flotta_cluster.health.processes import (
     BLOCKED_LOOP,
@@ -153,7 +153,7 @@ async def _health(call: Call, service: str, timeout_s: float) -> Health:
         trailers.get(RELEASE) or UNKNOWN,
         address=trailers.get(ADDRESS, ""),
         coordinators=tuple(filter(None, trailers.get(COORDINATORS, "").split(","))),
-        is_isolated=older_peers.is_isolated(trailers),
+        is_isolated=is_isolated(trailers),
     )
 
 

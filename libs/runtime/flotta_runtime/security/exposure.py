@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from flotta_cluster.health.kinds import PLAINTEXT_ACCEPTED
-from flotta_cluster.older_peers import TLS_MODE_WORDS
 
 from flotta_runtime.logging import get_logger
 from flotta_runtime.security.loopback import is_exposed
@@ -14,8 +13,7 @@ def plaintext_notices(tls: Tls | None) -> dict[str, str]:
     """By kind of notice: that `tls_mode` lets the ports accept plaintext, and which hosts use that."""
     if tls is None or not tls.is_optional:
         return {}
-    mode = TLS_MODE_WORDS.format(tls.mode)
-    return {PLAINTEXT_ACCEPTED: f"{mode}still accepts plaintext, {tls.plaintext_clients.summary()}"}
+    return {PLAINTEXT_ACCEPTED: f"tls_mode {tls.mode} still accepts plaintext, {tls.plaintext_clients.summary()}"}
 
 
 def log_exposure(service: str, tls: Tls | None, *, http: str = "") -> None:

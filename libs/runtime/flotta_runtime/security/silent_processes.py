@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 
-from flotta_cluster import older_peers
 from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
 from flotta_cluster.health.connection_failures import ConnectionFailure, Stage
 from flotta_cluster.health.findings import blocked_finding
@@ -16,7 +15,6 @@ from flotta_cluster.health.kinds import (
     NODE_NOT_REACHED,
     NODE_TLS_MISMATCH,
     OTHER_CLUSTER,
-    PLAINTEXT_ACCEPTED,
 )
 from flotta_cluster.health.processes import NO_ANSWER, GatewayAnswer, Health
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -107,8 +105,7 @@ def _rollout_checks(nodes: Sequence[pb.NodeRecord], tls: Tls | None) -> Iterator
 
 def _optional_mode(node: pb.NodeRecord) -> str:
     """The node's TLS mode, `allow` or `prefer`, if it accepts plaintext beside TLS; otherwise empty."""
-    notices = [notice.text for notice in node.detail.notices if notice.kind == PLAINTEXT_ACCEPTED]
-    return older_peers.optional_tls_mode(node.detail.tls_mode, notices)
+    return node.detail.tls_mode if node.detail.tls_mode in ("allow", "prefer") else ""
 
 
 def _tls_mismatch(node: pb.NodeRecord, tls: Tls | None, advice: str) -> ClusterFinding | None:

@@ -26,7 +26,6 @@ from flotta_cluster.errors import ServiceError, Timeout, Unavailable, VersionMis
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.hashing import has_tags
 from flotta_cluster.indexes.definitions import statuses_in
-from flotta_cluster.older_peers import info_of
 from flotta_cluster.tables.table_lists import has_hidden_tables
 from flotta_cluster.tables.table_names import table_name_fault
 from flotta_proto.flotta import indexes_pb2, kv_pb2, kv_tables_pb2, queue_stats_pb2, tables_pb2, txn_pb2
@@ -316,4 +315,6 @@ def _raise_unless_ok(status: pb.Status, *, is_write: bool = False) -> None:
     if status.code == pb.Status.OK:
         return
     kind = _ERRORS.get(status.code, Unavailable)
-    raise _in_doubt(status.message) if is_write and kind is Timeout else kind(status.message, info_of(status))
+    if is_write and kind is Timeout:
+        raise _in_doubt(status.message)
+    raise kind(status.message, ErrorInfo.of_message(status.info))

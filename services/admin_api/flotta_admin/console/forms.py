@@ -6,8 +6,6 @@ import re
 import unicodedata
 from typing import Final
 
-from flotta_cluster import older_peers
-from flotta_cluster.error_info import ErrorInfo
 from flotta_cluster.errors import InvalidArgument, ServiceError
 from flotta_cluster.requests.request_limits import TTL_MS_MAX
 
@@ -60,10 +58,10 @@ def field_and_reason(error: ServiceError) -> tuple[str, str]:
 
     `num_shards: shard-3 is moving` has the reason `shard-3 is moving`.
     """
-    field = older_peers.table_field(error)
+    field = error.info.field
     if field not in FIELDS:
         return "", error.message
-    return field, ErrorInfo(field=field).without_field(error.message)
+    return field, error.info.without_field(error.message)
 
 
 def same_text(typed: str, wanted: str) -> bool:

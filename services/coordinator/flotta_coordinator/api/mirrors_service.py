@@ -357,7 +357,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         for report in self._reported(state).mirrors:
             if report.table_id == table.table_id and report.only_unsafe:
                 text = f"name: {name} can only be promoted with --unsafe, which keeps the rows that it has"
-                raise PreconditionFailed(f"{text}: {report.problem}")
+                raise PreconditionFailed(f"{text}: {report.problem}", ErrorInfo(field="name"))
 
     def _reported(self, state: ClusterState) -> pb.ListMirrorsResponse:
         session = self._member.leadership.require()

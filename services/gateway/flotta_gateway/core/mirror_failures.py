@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from flotta_cluster.errors import KvCode
+
+SOURCE_PREFIX: Final = "the source of this mirror answers: "
+
+
+def without_source(message: str) -> str:
+    """A message as the source of a mirror has worded it."""
+    return message.removeprefix(SOURCE_PREFIX)
 
 
 class MirrorFailure(Exception):

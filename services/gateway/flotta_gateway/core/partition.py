@@ -13,7 +13,6 @@ from typing import Final
 from flotta_cluster.errors import KvCode
 from flotta_cluster.hashing import table_of
 from flotta_cluster.health.health_call import CUT_OFF, CUT_OFF_CODE, ISOLATED_CODE, PARTIAL_CODE
-from flotta_cluster.older_peers import ISOLATED
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route, ShardMap
 from flotta_cluster.text_format import name_some
@@ -55,7 +54,7 @@ class PartitionDetector:
         if 2 * len(lost) > len(alive):
             self._lost_tables = _tables_without_majority(current, lost)
             self._code = ISOLATED_CODE
-            self.report = ISOLATED
+            self.report = "it cannot reach most storage nodes"
         elif is_cut_off:
             self._code = PARTIAL_CODE
             self.report = f"it cannot reach {len(lost)} of the storage nodes"

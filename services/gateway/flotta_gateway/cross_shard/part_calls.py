@@ -7,9 +7,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from flotta_cluster import older_peers
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
-from flotta_cluster.errors import KvCode
+from flotta_cluster.errors import KvCode, duplicate_index
 from flotta_cluster.features import Feature
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.node_requests import add_trace
@@ -147,6 +146,6 @@ def failure_of_status(status: Status) -> Failure:
         KvCode(status.code),
         status.message,
         retry_after_ms=status.retry_after_ms,
-        duplicate_index=older_peers.duplicate_index(status),
-        info=older_peers.info_of(status),
+        duplicate_index=duplicate_index(status),
+        info=ErrorInfo.of_message(status.info),
     )

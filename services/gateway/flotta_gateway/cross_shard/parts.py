@@ -12,7 +12,6 @@ from typing import Final
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, hashed_parts, is_within_one_tag, key_with_tag
-from flotta_cluster.older_peers import SHARD_LIMIT_WORDS
 from flotta_cluster.requests.query_checks import check_index_reads
 from flotta_cluster.requests.request_checks import RequestLimits, check_context, check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
@@ -194,7 +193,7 @@ def divide(request: CrossShardRequest, current: ShardMap) -> list[ShardPart]:
             for route, index_compare in _index_compares(name, routes, query):
                 part_of(name, route, _ANY_KEY).queries.append(index_compare)
     if len(parts) > TXN_SHARDS_MAX:
-        text = f"the keys of the transaction are in {len(parts)} {SHARD_LIMIT_WORDS} {TXN_SHARDS_MAX}"
+        text = f"the keys of the transaction are in {len(parts)} shards; the limit is {TXN_SHARDS_MAX}"
         raise InvalidArgument(text, ErrorInfo(ErrorReason.TOO_MANY_SHARDS, "tables", len(parts), TXN_SHARDS_MAX))
     return list(parts.values())
 

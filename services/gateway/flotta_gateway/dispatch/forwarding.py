@@ -35,7 +35,6 @@ from typing import Any, Final, Protocol
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import KvCode
 from flotta_cluster.hashing import shard_name, table_of
-from flotta_cluster.older_peers import SOURCE_PREFIX
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route
@@ -45,7 +44,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import Clock
 
 from flotta_gateway.core.deadlines import early_ms
-from flotta_gateway.core.mirror_failures import MirrorStalled, NotReached, SourceLost
+from flotta_gateway.core.mirror_failures import SOURCE_PREFIX, MirrorStalled, NotReached, SourceLost
 from flotta_gateway.dispatch.attempt_failures import SOURCE
 from flotta_gateway.dispatch.call import GatewayCall, Maps
 from flotta_gateway.dispatch.storage_link import Attempt, LinkEvents, Reason, Unanswered

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from flotta_cluster.older_peers import info_of
 from flotta_cluster.requests.call_many_results import CallManyResults
 from flotta_cluster.wire import field_head
 from flotta_proto.flotta.storage_pb2 import CALL, Operation, Reply
@@ -148,7 +147,7 @@ class BatchReply:
             shard_id=reply.shard_id,
             retry_after_ms=reply.retry_after_ms,
             duplicate_index=reply.duplicate_index,
-            info=info_of(reply).to_message(),
+            info=reply.info if reply.HasField("info") else None,
         )
         response = CallResponse(
             status=status,

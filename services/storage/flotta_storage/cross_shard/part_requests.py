@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
 from flotta_cluster.features import Feature
-from flotta_cluster.older_peers import info_of
 from flotta_cluster.requests.query_checks import check_index_compares
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.request_limits import REQUEST_ID_BYTES_MAX
@@ -265,7 +264,7 @@ def _refusal(reply: Reply) -> Verdict:
         message=reply.message,
         retry_after_ms=reply.retry_after_ms,
         duplicate_index=reply.duplicate_index,
-        info=info_of(reply).to_message(),
+        info=reply.info if reply.HasField("info") else None,
     )
     return Verdict(kind=Verdict.STALE, refusal=status)
 

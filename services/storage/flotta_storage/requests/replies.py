@@ -17,7 +17,6 @@ from flotta_cluster.error_info import NO_INFO, ErrorInfo, ErrorReason
 from flotta_cluster.features import waits_for_finish
 from flotta_cluster.indexes.definitions import LIST_ITEMS_MAX
 from flotta_cluster.indexes.values import INDEXED_BYTES_MAX
-from flotta_cluster.older_peers import DUPLICATE_PREFIX, UNKNOWN_KIND_PREFIX
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX
 from flotta_consensus.api import Rejected, RejectReason, RoleChange, StateCorrupt, Unknown
@@ -115,7 +114,7 @@ def violated(request: Operation, violation: bytes, revision: int) -> Reply:
     if violation[0] == StepFailure.DUPLICATE:
         code = Status.PRECONDITION_FAILED
         reason = ErrorReason.DUPLICATE_VALUE
-        text = f"{DUPLICATE_PREFIX}'{name}'"
+        text = f"duplicate value in unique index '{name}'"
         duplicate_index = name
     elif violation[0] == StepFailure.QUEUE_ROW:
         reason = ErrorReason.INDEX_CONFLICT
@@ -132,7 +131,7 @@ def violated(request: Operation, violation: bytes, revision: int) -> Reply:
 
 
 def unknown_kind(request: Operation) -> Reply:
-    text = f"{UNKNOWN_KIND_PREFIX}{request.kind}, which this release does not know"
+    text = f"kind is {request.kind}, which this release does not know"
     info = _UPGRADE_REQUIRED.to_message()
     return Reply(call=request.call, code=Status.INVALID_ARGUMENT, message=text, unknown_kind=True, info=info)
 

@@ -29,7 +29,6 @@ from flotta_cluster.errors import (
     Unavailable,
     UnexpectedError,
 )
-from flotta_cluster.older_peers import info_of
 from flotta_cluster.requests.node_requests import add_options
 from flotta_cluster.requests.replies import NOT_VERSION_ZERO
 from flotta_consensus.identity import Identity
@@ -67,7 +66,7 @@ def error_of(reply: Reply) -> ServiceError | None:
         return NotLeader(reply.leader_hint or None)
     if code == Status.SHARD_MOVED:
         return ShardMoved(reply.shard_id, reply.new_node_hint or None)
-    info = info_of(reply)
+    info = ErrorInfo.of_message(reply.info)
     if code == Status.RATE_LIMITED:
         return RateLimited(reply.message, info, retry_after_ms=reply.retry_after_ms)
     if code in (Status.INVALID_ARGUMENT, Status.PRECONDITION_FAILED):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.older_peers import ONE_SHARD_WORDS
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 
@@ -23,7 +22,7 @@ from flotta_storage.requests.hints import Hints
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 
 SPREAD: Final = (
-    f"the keys of a transaction {ONE_SHARD_WORDS}, but these are not: use a table with one shard, or one "
+    "the keys of a transaction must be in one shard, but these are not: use a table with one shard, or one "
     "with tags and keys such as {ann}:name and {ann}:age"
 )
 _REASONS: Final = {

@@ -13,7 +13,6 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import isfinite
 
-from flotta_cluster import older_peers
 from flotta_cluster.errors import ServiceError
 from flotta_consensus.api import Members, RoleChange
 from flotta_consensus.groups import Groups
@@ -254,7 +253,8 @@ class Heartbeats:
             return
         self._parts.link.try_leader(answer.leader_address)
         account.neighbour_bytes = answer.neighbour_reserved_bytes
-        account.set_shortages(older_peers.disk_shortages(answer), older_peers.full_nodes(answer))
+        full_nodes = {node_id for node_id, refuses_puts in answer.refuses_puts.items() if refuses_puts}
+        account.set_shortages(dict(answer.disk_shortages), full_nodes)
         self._model.connected_until_ms = self._clock.monotonic_ms() + 2 * self._heartbeat_ms
         if answer.superseded:
             self._parts.directory.start.withdraw()
@@ -327,8 +327,6 @@ def disk_report(account: DiskAccount) -> pb.DiskReport:
     if account.disk is not None:
         report.disk_id = account.disk.disk_id
         report.refuses_puts = bool(report.shortage) and account.disk.room.is_reserve
-    if report.refuses_puts:
-        report.shortage += older_peers.REFUSES_PUTS
     unreserved_bytes = account.unreserved_bytes()
     if isfinite(unreserved_bytes):
         report.unreserved_bytes = int(unreserved_bytes)

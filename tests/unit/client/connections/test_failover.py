@@ -6,7 +6,6 @@ import pytest
 from flotta.transport.calls import Kind
 from flotta.transport.liveness import TICK_S
 from flotta_cluster.health.health_call import CUT_OFF, CUT_OFF_CODE
-from flotta_cluster.older_peers import ISOLATED
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
@@ -162,8 +161,6 @@ def test_a_call_in_failover_backoff_leaves_a_cut_off_gateway_later():
     [
         ({CUT_OFF: "in other words", CUT_OFF_CODE: "isolated"}, True),
         ({CUT_OFF: "in other words", CUT_OFF_CODE: "partial"}, False),
-        ({CUT_OFF: ISOLATED}, True),
-        ({CUT_OFF: "it cannot reach 1 of the storage nodes"}, False),
     ],
 )
 def test_backoff_never_keeps_a_call_at_an_isolated_gateway(trailers, is_isolated):

@@ -8,9 +8,8 @@ from typing import Any
 
 import pytest
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.older_peers import SOURCE_PREFIX
 from flotta_cluster.retry import Failure
-from flotta_gateway.core.mirror_failures import MirrorStalled, NotReached, SourceLost
+from flotta_gateway.core.mirror_failures import SOURCE_PREFIX, MirrorStalled, NotReached, SourceLost
 from flotta_gateway.dispatch.forwarding import ANY_REVISION, SourceLink
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.dispatch.node_call import NodeCall, whole_reply

@@ -11,7 +11,6 @@ import time
 from collections.abc import Iterable, Mapping
 from functools import lru_cache, partial
 
-from flotta_cluster import older_peers
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
 from flotta_cluster.requests.txn_checks import has_extended_puts
@@ -136,7 +135,7 @@ async def _across_shards(
             proves_nothing=_is_not_ok,
             retry_fields=retry_fields,
         )
-        if older_peers.is_cross_shard_off(response):
+        if response.turned_off:
             raise InvalidArgumentError(response.status.message, reason=ErrorReason.CROSS_SHARD_DISABLED)
         raise_unless_ok(response.status)
     except FlottaError as error:

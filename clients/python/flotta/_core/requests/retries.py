@@ -26,7 +26,7 @@ from contextlib import AbstractContextManager
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from flotta_cluster.older_peers import duplicate_index
+from flotta_cluster.errors import duplicate_index
 from flotta_proto.flotta import kv_pb2
 from flotta_proto.flotta.txn_pb2 import CallRequest, CallResponse, CommitRequest, CrossShardRequest
 from flotta_proto.kvdb import gateway_pb2 as pb

@@ -8,7 +8,6 @@ from datetime import datetime
 from typing import Annotated, Any, Literal
 
 import typer
-from flotta_cluster.older_peers import is_archive_stalled
 from typer import Argument, Option
 
 from flotta._core.plain_text import printable
@@ -232,11 +231,11 @@ def archive(
 def _wait_for_full_backup(service: Service, requested_ms: int) -> Any:
     """The archive once its full backup can be restored, or has stalled."""
     answer = service.ask("get", "archive")
-    while (answer["full_backup_ms"] or 0) < requested_ms and not is_archive_stalled(answer):
+    while (answer["full_backup_ms"] or 0) < requested_ms and not answer["is_stalled"]:
         time.sleep(POLL_S)
         answer = service.ask("get", "archive")
     for _ in range(WINDOW_POLLS):
-        if is_archive_stalled(answer) or (_has_window(answer) and not answer["waiting"]):
+        if answer["is_stalled"] or (_has_window(answer) and not answer["waiting"]):
             break
         time.sleep(POLL_S)
         answer = service.ask("get", "archive")

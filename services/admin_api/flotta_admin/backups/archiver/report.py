@@ -10,7 +10,6 @@ from typing import Final
 from flotta_backup.pitr.histories import Histories
 from flotta_backup.pitr.reading import ForeignArchive
 from flotta_backup.stores.store import StoreFailed, first_error, reason
-from flotta_cluster.older_peers import NO_FULL_BACKUP_WORDS, STORE_FAILS_WORDS
 from flotta_cluster.text_format import name_some
 from flotta_cluster.times import format_time
 from flotta_runtime.library_errors import system_error_note
@@ -104,7 +103,7 @@ class ArchiveReport:
         """Why recent changes may be lost."""
         if self.store_problem:
             follows = "this admin service archives nothing until that is fixed"
-            return f"the archive in {self.place}{STORE_FAILS_WORDS}{self.store_problem}; {follows}"
+            return f"the archive in {self.place} does not work: {self.store_problem}; {follows}"
         if self.lag_ms(now_ms) > LATE_MS:
             why = f": {self.behind}" if self.behind else ""
             if self.waiting_since_ms and now_ms - self.waiting_since_ms > HANG_MS:
@@ -114,7 +113,7 @@ class ArchiveReport:
             advice = "check whether its volume or server hangs; recent changes are not archived until it answers"
             return f"the archive in {self.place} has not completed a write for {waited_ms // 1000} s: {advice}"
         if self.full_problem:
-            return f"the archive in {self.place}{NO_FULL_BACKUP_WORDS}{self.full_problem}"
+            return f"the archive in {self.place} lacks a full backup: {self.full_problem}"
         return ""
 
     def _warning(self, now_ms: int) -> str:

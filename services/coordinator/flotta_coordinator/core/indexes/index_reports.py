@@ -8,7 +8,6 @@ from typing import Final, NamedTuple, cast
 
 from flotta_cluster.hashing import shard_name
 from flotta_cluster.health.kinds import INDEX_DUPLICATES, INDEX_INVALID_ROWS, INDEX_STALLED
-from flotta_cluster.older_peers import DUPLICATE_PREFIX
 from flotta_proto.flotta.cluster_pb2 import IndexReport
 from flotta_proto.flotta.indexes_pb2 import IndexStatus
 
@@ -93,7 +92,7 @@ def _violation(index: IndexRecord, reports: list[IndexReport]) -> _Violation:
     duplicates = (pair for report in reports for pair in report.duplicates)
     pairs = [" and ".join(f"{key!r:.200}" for key in pair.keys) for pair in islice(duplicates, VIOLATIONS_SHOWN)]
     if pairs:
-        return _Violation(f"{DUPLICATE_PREFIX}'{index.spec.name}': in the rows {'; '.join(pairs)}")
+        return _Violation(f"duplicate value in unique index '{index.spec.name}': in the rows {'; '.join(pairs)}")
     invalid_keys = (key for report in reports for key in report.invalid_keys)
     keys = [f"{key!r:.200}" for key in islice(invalid_keys, VIOLATIONS_SHOWN)]
     if keys:

@@ -6,7 +6,6 @@ from typing import Any, Final
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, ServiceError
-from flotta_cluster.older_peers import ONE_SHARD_WORDS
 from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.flotta.txn_pb2 import CrossShardRequest, CrossShardResponse
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardServicer
@@ -18,7 +17,7 @@ from flotta_gateway.dispatch.node_call import RequestFailed, status_after
 from flotta_gateway.face_context import FaceContext
 
 DISABLED: Final = (
-    f"the keys of a transaction {ONE_SHARD_WORDS}, because this gateway has `cross_shard_transactions` turned off"
+    "the keys of a transaction must be in one shard, because this gateway has `cross_shard_transactions` turned off"
 )
 QUERIES_DISABLED: Final = (
     "a transaction cannot query an index, because this gateway has `cross_shard_transactions` turned off"

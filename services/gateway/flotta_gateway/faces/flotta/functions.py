@@ -12,8 +12,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from flotta_cluster import older_peers
-from flotta_cluster.errors import InvalidArgument, KvCode
+from flotta_cluster.error_info import ErrorInfo
+from flotta_cluster.errors import InvalidArgument, KvCode, duplicate_index
 from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts
 from flotta_cluster.requests.call_many_results import CallManyResults
 from flotta_cluster.requests.node_requests import add_trace
@@ -213,8 +213,8 @@ def _failure_of(response: CallResponse) -> Failure:
         time_ms=response.time_ms,
         shard_count=response.shard_count,
         decided=response.decided,
-        duplicate_index=older_peers.duplicate_index(status),
-        info=older_peers.info_of(status),
+        duplicate_index=duplicate_index(status),
+        info=ErrorInfo.of_message(status.info),
     )
 
 

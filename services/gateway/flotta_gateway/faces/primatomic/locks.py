@@ -10,7 +10,6 @@ from typing import Any, Final
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, LockLost, PreconditionFailed, RateLimited
-from flotta_cluster.older_peers import LOST_TOKEN_WORDS
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.request_checks import check_ttl, check_value_size
 from flotta_cluster.tables.namespace_rows import held_key
@@ -241,7 +240,7 @@ class HolderService(HolderServiceServicer):
             request_id = request_id_of(context)
             done = await self._rows.commit(table, key, txn, deadline_ms, request_id)
         if not done.succeeded:
-            raise LockLost(f"lock {guard.lock!r} no longer has the {LOST_TOKEN_WORDS.format(guard.token)}")
+            raise LockLost(f"lock {guard.lock!r} no longer has the token {guard.token}")
 
 
 def _check_code(code: LockAnswer.Code.ValueType, key: str, namespace: str) -> None:

@@ -11,8 +11,8 @@ from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from flotta_cluster import errors
+from flotta_cluster.error_info import ErrorInfo
 from flotta_cluster.errors import InvalidArgument, KvCode
-from flotta_cluster.older_peers import info_of
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_cluster.tables.namespace_rows import lock_name_fault
@@ -96,7 +96,7 @@ def check(status: Status) -> None:
         return
     if status.code in (Status.NO_TABLE, Status.PERMISSION_DENIED):
         raise errors.NoTable("")  # `namespace_table` gives both the same answer
-    raise _ERRORS.get(status.code, errors.PreconditionFailed)(status.message, info_of(status))
+    raise _ERRORS.get(status.code, errors.PreconditionFailed)(status.message, ErrorInfo.of_message(status.info))
 
 
 def headers_of(context: Any, *names: str) -> dict[str, str]:

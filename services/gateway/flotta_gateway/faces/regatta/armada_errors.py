@@ -8,8 +8,8 @@ from typing import Final
 
 from flotta_cluster import errors, retry
 from flotta_cluster.errors import KvCode
-from flotta_cluster.older_peers import without_source
 
+from flotta_gateway.core.mirror_failures import without_source
 from flotta_gateway.dispatch.attempt_failures import SOURCE
 from flotta_gateway.dispatch.node_call import RequestFailed
 

@@ -1,0 +1,24 @@
+"""The lists of what is kept for the previous release name only things that exist."""
+
+import importlib
+import pkgutil
+
+import flotta_proto.flotta
+import pytest
+from flotta_cluster.previous_release import SERVED_METHODS, SET_FIELDS
+from google.protobuf import descriptor_pool
+
+
+@pytest.fixture(scope="module")
+def pool():
+    for module in pkgutil.iter_modules(flotta_proto.flotta.__path__, "flotta_proto.flotta."):
+        importlib.import_module(module.name)
+    return descriptor_pool.Default()
+
+
+def test_listed_methods_exist(pool):
+    assert [pool.FindMethodByName(name).full_name for name in SERVED_METHODS] == list(SERVED_METHODS)
+
+
+def test_listed_fields_exist(pool):
+    assert [pool.FindFieldByName(name).full_name for name in SET_FIELDS] == list(SET_FIELDS)
