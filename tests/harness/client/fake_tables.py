@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import grpc
+from flotta_cluster.tables.table_options import decode_options
 from flotta_proto.flotta import kv_pb2, kv_tables_pb2_grpc, tables_pb2_grpc
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.kvdb import gateway_pb2 as gw
@@ -25,18 +26,9 @@ class FakeTables(tables_pb2_grpc.TablesServicer):
         self.seen: list[Any] = []
         self.script: list[grpc.StatusCode | None] = []
 
-    async def Create(self, request: pb.CreateTableRequest, context: Any) -> pb.CreateTableResponse:
-        return await self._create(request, context, "t")
-
-    async def CreateWithTags(self, request: pb.CreateTableRequest, context: Any) -> pb.CreateTableResponse:
-        return await self._create(request, context, "g")
-
-    async def CreateGrowing(self, request: pb.CreateGrowingRequest, context: Any) -> pb.CreateTableResponse:
-        response = await self._create(request.table, context, "g" if request.tags else "t")
-        self._records[request.table.name].options.grow = response.table.options.grow = True
-        return response
-
-    async def _create(self, request: pb.CreateTableRequest, context: Any, kind: str) -> pb.CreateTableResponse:
+    async def CreateWithOptions(self, create: pb.CreateWithOptionsRequest, context: Any) -> pb.CreateTableResponse:
+        request = create.table
+        kind = "g" if create.tags else "t"
         name = request.name
         if name in self._records and self._tokens[name] != request.token:
             await context.abort(grpc.StatusCode.ALREADY_EXISTS, f"name: table {name!r} already exists")
@@ -52,6 +44,7 @@ class FakeTables(tables_pb2_grpc.TablesServicer):
                 num_shards=request.num_shards,
                 replication_factor=request.replication_factor or 3,
                 replicas=min(2, request.replication_factor or 3),
+                options=create.options.values,
             )
             self._records[name].shards.add(shard_id=f"{table_id}-0", leader="node-1", replicas=["node-1", "node-2"])
         await self._heard(request, context)
@@ -66,33 +59,15 @@ class FakeTables(tables_pb2_grpc.TablesServicer):
         await self._heard(request, context)
         return pb.DropTableResponse(table_id=request.table_id)
 
-    async def SetOptions(self, request: pb.SetTableOptionsRequest, context: Any) -> pb.SetTableOptionsResponse:
+    async def Alter(self, request: pb.AlterTableRequest, context: Any) -> pb.SetTableOptionsResponse:
         await self._heard(request, context)
         if request.name not in self._records:
             await context.abort(grpc.StatusCode.NOT_FOUND, f"there is no table {request.name!r}")
         record = self._records[request.name]
-        for option in ("read_only", "value_bytes_max"):
-            if request.HasField(option):
-                setattr(record.options, option, getattr(request, option))
+        for option, value in decode_options(request.options).items():
+            setattr(record.options, option, value)
         record.options.moved_to = request.moved_to
         return pb.SetTableOptionsResponse(table=record, message=f"{request.name} is as it should be")
-
-    async def CreateInZone(self, request: pb.CreateInZoneRequest, context: Any) -> pb.CreateTableResponse:
-        raise NotImplementedError("this fake has no zones")
-
-    async def SetLeaderZone(self, request: pb.SetLeaderZoneRequest, context: Any) -> pb.SetTableOptionsResponse:
-        raise NotImplementedError("this fake has no zones")
-
-    async def CreateWithOptions(self, request: pb.CreateWithOptionsRequest, context: Any) -> pb.CreateTableResponse:
-        raise NotImplementedError("this fake serves only the older methods")
-
-    async def Alter(self, request: pb.AlterTableRequest, context: Any) -> pb.SetTableOptionsResponse:
-        raise NotImplementedError("this fake serves only the older methods")
-
-    async def SetGrow(self, request: pb.SetGrowRequest, context: Any) -> pb.SetTableOptionsResponse:
-        response = await self.SetOptions(request.options, context)
-        self._records[request.options.name].options.grow = response.table.options.grow = request.grow
-        return response
 
     async def List(self, request: pb.ListTablesRequest, context: Any) -> pb.ListTablesResponse:
         await self._heard(request, context)

@@ -116,7 +116,7 @@ async def test_change_possibly_applied_by_an_earlier_attempt_is_504(cluster: Clu
 
         asked = 0
 
-        async def Create(self, request: Any, context: Any) -> Any:
+        async def CreateWithOptions(self, request: Any, context: Any) -> Any:
             self.asked += 1
             raise errors.Timeout("the answer was lost") if self.asked == 1 else errors.Unavailable("no leader")
 

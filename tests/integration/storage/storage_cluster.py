@@ -45,6 +45,7 @@ class ScriptedCoordinator(coordinator_pb2_grpc.CoordinatorServicer, cluster_pb2_
         self.refusal = ""
         self.removed: set[str] = set()  # nodes that were taken off the map
         self.beats = 0
+        self.refuses_puts: dict[str, bool] = {}
         self.shortages: dict[str, str] = {}
         self.notices: dict[str, dict[str, str]] = {}  # text by kind, of each node's last heartbeat
         self.refused: list[tuple[str, str]] = []  # reports of replicas that were given up
@@ -115,9 +116,13 @@ class ScriptedCoordinator(coordinator_pb2_grpc.CoordinatorServicer, cluster_pb2_
         for report in request.reports:
             await self._record(request.node_id, report)
         self.shortages[request.node_id] = request.disk.shortage
+        self.refuses_puts[request.node_id] = request.disk.refuses_puts
         others = {node: text for node, text in self.shortages.items() if text and node != request.node_id}
         version = self.state.map_version
-        return cluster_pb2.NodeHeartbeatResponse(accepted=True, map_version=version, disk_shortages=others)
+        refusing = {node: self.refuses_puts[node] for node in others}
+        return cluster_pb2.NodeHeartbeatResponse(
+            accepted=True, map_version=version, disk_shortages=others, refuses_puts=refusing
+        )
 
     async def _record(self, node_id: str, report: cluster_pb2.ShardReport) -> None:
         if any(report.group_id in shard.detail.absorbed for shard in self.state.shards.values()):

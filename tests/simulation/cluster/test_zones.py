@@ -101,7 +101,11 @@ def test_leader_zone_needs_upgraded_coordinators(calm, monkeypatch):
         (TablesStub, "SetLeaderZone", pb.SetLeaderZoneRequest(options={"name": "default"}, leader_zone="a")),
         (TablesStub, "SetLeaderZone", pb.SetLeaderZoneRequest(options={"name": "default", "read_only": True})),
         (TablesStub, "CreateInZone", pb.CreateInZoneRequest(table={"name": "orders"}, leader_zone="a")),
-        (OperatorStub, "RestoreTables", operator_pb2.RestoreTablesRequest(tables=[{"leader_zone": "a"}])),
+        (
+            OperatorStub,
+            "RestoreTables",
+            operator_pb2.RestoreTablesRequest(tables=[{"options": encode_options({"leader_zone": "a"})}]),
+        ),
     ):
         with pytest.raises(grpc.aio.AioRpcError, match="a release without the option leader_zone"):
             ask(calm, service, method, request)

@@ -305,12 +305,7 @@ def test_planned_move_refuses_an_unknown_option(rome: Place, paris: Place, monke
     paris.order(MirrorsStub, "Cancel", mirror_pb2.MirrorRequest(table_id=DEFAULT))
 
 
-@pytest.mark.parametrize("older_source", [False, True])
-def test_planned_move_keeps_the_options(
-    rome: Place, paris: Place, monkeypatch: pytest.MonkeyPatch, older_source: bool
-) -> None:
-    if older_source:
-        monkeypatch.setattr(tables_service, "encode_options", lambda _: None)
+def test_planned_move_keeps_the_options(rome: Place, paris: Place) -> None:
     limit = tables_pb2.SetTableOptionsRequest(name=DEFAULT, value_bytes_max=16)
     rome.order(TablesStub, "SetGrow", tables_pb2.SetGrowRequest(options=limit, grow=True))
     paris.promote()

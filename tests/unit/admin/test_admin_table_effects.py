@@ -87,15 +87,14 @@ def test_pages_link_to_previous_and_next() -> None:
 
 
 @pytest.mark.parametrize(
-    ("message", "expected"),
+    ("message", "field", "expected"),
     [
-        ("num_shards: shard-3 is moving", ("num_shards", "shard-3 is moving")),
-        ("name: there is a table 'a: b' already", ("name", "there is a table 'a: b' already")),
-        ("orders: no answer", ("", "orders: no answer")),
-        ("name: ", ("", "name: ")),
-        ("", ("", "")),
+        ("num_shards: shard-3 is moving", "num_shards", ("num_shards", "shard-3 is moving")),
+        ("name: there is a table 'a: b' already", "name", ("name", "there is a table 'a: b' already")),
+        ("token: too long", "token", ("", "token: too long")),
+        ("name: no answer", "", ("", "name: no answer")),
     ],
 )
-def test_refusals_are_shown_without_the_field_name(message: str, expected: tuple[str, str]) -> None:
-    assert field_and_reason(InvalidArgument(message)) == expected  # as older coordinators refuse
+def test_refusals_are_shown_without_the_field_name(message: str, field: str, expected: tuple[str, str]) -> None:
+    assert field_and_reason(InvalidArgument(message, ErrorInfo(field=field))) == expected
     assert field_and_reason(InvalidArgument(message, ErrorInfo(field=expected[0]))) == expected

@@ -24,7 +24,7 @@ from flotta._async.lock_heartbeat import HEARTBEAT_EVERY_S
 from flotta._core import lock_lease
 from flotta._sync.channels import Channels
 from flotta.transport.calls import Rpc
-from flotta.transport.status import lost
+from flotta.transport.status import Code, RpcError, lost
 from flotta_proto.primatomic import locks_pb2 as pb
 
 from tests.harness.manual_clock import ManualClock
@@ -277,20 +277,20 @@ def test_unanswered_heartbeats_call_on_lost_once(client: Noted, monkeypatch: pyt
     assert notifications.empty()
 
 
-@pytest.mark.parametrize(
-    ("why", "is_held"),
-    [
-        ("lock 'jobs' no longer has the token 7", False),
-        ("the token 7 of lock 'jobs' is not good any more", False),  # in earlier releases
-        ("namespace 'app' is read-only", True),
-    ],
-)
+def refusal(name: str) -> primatomic.FailedPrecondition:
+    """The error for a gateway's FAILED_PRECONDITION with this name."""
+    error = primatomic.FailedPrecondition("refused")
+    error.__cause__ = RpcError(Code.FAILED_PRECONDITION, "refused", {"x-flotta-error": name})
+    return error
+
+
+@pytest.mark.parametrize(("why", "is_held"), [("LOCK_LOST", False), ("PRECONDITION_FAILED", True)])
 def test_only_a_token_rejection_means_the_lock_is_lost(
     client: Noted, monkeypatch: pytest.MonkeyPatch, why: str, is_held: bool
 ) -> None:
     def refusing(method: str, kind: Any, **how: Any) -> Any:
         if method == "PutKey":
-            raise primatomic.FailedPrecondition(why)
+            raise refusal(why)
         return answer(method)
 
     monkeypatch.setattr(client, "_call", refusing)
@@ -342,7 +342,7 @@ def test_fenced_write_calls_on_lost_in_another_thread(client: Noted, monkeypatch
 
     def refusing(method: str, kind: Any, **how: Any) -> Any:
         if method == "PutKey":
-            raise primatomic.FailedPrecondition("lock 'jobs' no longer has the token 7")
+            raise refusal("LOCK_LOST")
         return answer(method)
 
     monkeypatch.setattr(client, "_call", refusing)

@@ -1,31 +1,21 @@
 """The message that carries table options, and the places that must declare each option."""
 
 import inspect
-from itertools import product
 
 import pytest
 from flotta import AsyncClient, TableInfo
 from flotta.command_line.commands import tables as commands
 from flotta_admin.models import tables as models
-from flotta_cluster import deprecated
+from flotta_cluster import previous_release
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
-from flotta_cluster.tables.table_options import OPTIONS, decode_options, encode_options, without_defaults
+from flotta_cluster.tables.table_options import OPTIONS, decode_options, encode_options
 from flotta_consensus.levels import LEVEL
 from flotta_coordinator.core import state
 from flotta_coordinator.core.commands.copy_commands import RestoredTable
 from flotta_coordinator.core.commands.mirror_commands import CommitMirror
 from flotta_coordinator.core.commands.table_commands import CreateTable, SetTableOptions
 from flotta_proto.flotta import tables_pb2 as pb
-from flotta_proto.flotta.operator_pb2 import RestoreTablesRequest
 from flotta_proto.kvdb.coordinator_pb2 import TableOptions
-
-EXAMPLES = {"grow": True, "leader_zone": "a", "read_only": True, "value_bytes_max": 9}
-
-
-def combinations(*names):
-    """Each option omitted, cleared and set."""
-    for values in product(*((None, OPTIONS[name].kind(), EXAMPLES[name]) for name in names)):
-        yield {name: value for name, value in zip(names, values, strict=True) if value is not None}
 
 
 @pytest.mark.parametrize("name", OPTIONS)
@@ -39,7 +29,7 @@ def test_option_is_declared_everywhere(name):
         places.append(CommitMirror)
     assert [place for place in places if name not in inspect.signature(place).parameters] == []
     assert type(getattr(TableOptions(), name)) is option.kind
-    assert option.level <= LEVEL and (name in EXAMPLES or option.level > deprecated.LAST_LEVEL)
+    assert option.level <= LEVEL
 
 
 def test_level_is_that_of_the_newest_option():
@@ -62,23 +52,32 @@ def test_no_option_is_ignored(fields, error, text):
         decode_options(pb.OptionSet(**fields))
 
 
-def test_older_methods_carry_every_change():
-    for values in combinations(*EXAMPLES):
-        _, sent = deprecated.alter_call(pb.AlterTableRequest(name="t", moved_to="x", options=encode_options(values)))
-        received = deprecated.alter_request(sent)
-        assert (received.name, received.moved_to, decode_options(received.options)) == ("t", "x", values)
+CHANGE = {"name": "t", "moved_to": "x"}
 
 
-def test_older_methods_carry_every_creation():
-    for values, tags in product(combinations("grow", "leader_zone"), (False, True)):
-        request = pb.CreateWithOptionsRequest(table={"name": "t"}, tags=tags, options=encode_options(values))
-        received = deprecated.create_request(*deprecated.create_call(request))
-        assert (received.table.name, received.tags) == ("t", tags)
-        assert decode_options(received.options) == without_defaults(values)
+@pytest.mark.parametrize(
+    ("sent", "values"),
+    [
+        (pb.SetTableOptionsRequest(**CHANGE, read_only=False), {"read_only": False}),
+        (pb.SetGrowRequest(options=CHANGE | {"value_bytes_max": 9}), {"value_bytes_max": 9, "grow": False}),
+        (pb.SetLeaderZoneRequest(options=CHANGE), {"leader_zone": ""}),
+        (pb.SetLeaderZoneRequest(options=CHANGE, grow=True, leader_zone="a"), {"grow": True, "leader_zone": "a"}),
+    ],
+)
+def test_superseded_methods_carry_a_change(sent, values):
+    received = previous_release.alter_request(sent)
+    assert (received.name, received.moved_to, decode_options(received.options)) == ("t", "x", values)
 
 
-def test_older_fields_carry_a_restore():
-    table = RestoreTablesRequest.Table()
-    deprecated.write_options(table, encode_options(EXAMPLES))
-    table.ClearField("options")
-    assert deprecated.read_options(table) == EXAMPLES
+@pytest.mark.parametrize(
+    ("method", "sent", "tags", "values"),
+    [
+        ("Create", pb.CreateTableRequest(name="t"), False, {}),
+        ("CreateWithTags", pb.CreateTableRequest(name="t"), True, {}),
+        ("CreateGrowing", pb.CreateGrowingRequest(table={"name": "t"}, tags=True), True, {"grow": True}),
+        ("CreateInZone", pb.CreateInZoneRequest(table={"name": "t"}, leader_zone="a"), False, {"leader_zone": "a"}),
+    ],
+)
+def test_superseded_methods_carry_a_creation(method, sent, tags, values):
+    received = previous_release.create_request(method, sent)
+    assert (received.table.name, received.tags, decode_options(received.options)) == ("t", tags, values)

@@ -6,14 +6,13 @@ import pkgutil
 import flotta_proto.flotta
 import pytest
 from flotta_cluster.previous_release import SERVED_METHODS, SET_FIELDS
-from google.protobuf import descriptor_pool
 
 
 @pytest.fixture(scope="module")
 def pool():
     for module in pkgutil.iter_modules(flotta_proto.flotta.__path__, "flotta_proto.flotta."):
         importlib.import_module(module.name)
-    return descriptor_pool.Default()
+    return flotta_proto.POOL
 
 
 def test_listed_methods_exist(pool):

@@ -12,7 +12,6 @@ import secrets
 from collections.abc import Sequence
 from typing import Any
 
-from flotta_cluster import deprecated
 from flotta_cluster.hashing import has_tags
 from flotta_cluster.tables.table_options import (
     OPTIONS,
@@ -34,17 +33,6 @@ from flotta.models import Duration, TableInfo
 from flotta.transport.methods import service
 
 _TABLES = service(pb, "Tables", "tables")
-_FEATURES = {
-    "CreateWithOptions": "these table options",
-    "Alter": "these table options",
-    "CreateWithTags": "tables with tags",
-    "SetOptions": "table options",
-    "CreateGrowing": "the table option grow",
-    "SetGrow": "the table option grow",
-    "CreateInZone": "the table option leader_zone",
-    "SetLeaderZone": "the table option leader_zone",
-}
-_TABLES |= {method: _TABLES[method]._replace(feature=feature) for method, feature in _FEATURES.items()}
 
 
 async def create(
@@ -65,7 +53,7 @@ async def create(
     )
     encoded = encode_options(without_defaults(_checked(options)))
     request = pb.CreateWithOptionsRequest(table=table, tags=arguments.flag("tags", tags), options=encoded)
-    response: pb.CreateTableResponse = await _ask(calls, *deprecated.create_call(request), calls.attempts(timeout_ms))
+    response: pb.CreateTableResponse = await _ask(calls, "CreateWithOptions", request, calls.attempts(timeout_ms))
     return response
 
 
@@ -106,8 +94,7 @@ async def set_options(
 ) -> pb.SetTableOptionsResponse:
     """Return once the table's live nodes enforce the options. None leaves an option as it is."""
     request = pb.AlterTableRequest(name=arguments.table_name(name), options=encode_options(_checked(options)))
-    call = deprecated.alter_call(request)
-    response: pb.SetTableOptionsResponse = await _ask(calls, *call, calls.attempts(timeout_ms))
+    response: pb.SetTableOptionsResponse = await _ask(calls, "Alter", request, calls.attempts(timeout_ms))
     return response
 
 

@@ -75,7 +75,7 @@ def options_in(record: object) -> dict[str, Any]:
 
 
 def without_defaults(values: OptionValues) -> dict[str, Any]:
-    """A new table needs only these, so older releases can still create tables that use no newer option."""
+    """A new table needs only these, so the previous release can create one that uses no newer option."""
     return {name: value for name, value in values.items() if value}
 
 

@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 import grpc.aio
-from flotta_cluster import deprecated
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import (
     AlreadyExists,
@@ -297,8 +296,9 @@ class CoordinatorClient:
         """Return the table when its shards have leaders. The caller sets `table.token` to a new random text. By this
         text the coordinators recognise a repeated request, which succeeds and creates nothing. Without it, a repeat
         raises AlreadyExists if the first request has created the table."""
-        method, sent = deprecated.create_call(request)
-        return await self._send(tables_pb2_grpc.TablesStub, lambda stub: getattr(stub, method), sent, takes_long=True)
+        return await self._send(
+            tables_pb2_grpc.TablesStub, lambda stub: stub.CreateWithOptions, request, takes_long=True
+        )
 
     async def drop_table(self, table_id: str) -> tables_pb2.DropTableResponse:
         """Return when the table accepts no more writes. Raises NotFound if the table does not exist. Once the request
@@ -320,8 +320,8 @@ class CoordinatorClient:
 
     async def set_table_options(self, name: str, options: OptionValues) -> tables_pb2.SetTableOptionsResponse:
         """Return when the nodes of the table enforce the options. A DEAD one is waited for only if it leads there."""
-        method, sent = deprecated.alter_call(tables_pb2.AlterTableRequest(name=name, options=encode_options(options)))
-        return await self._send(tables_pb2_grpc.TablesStub, lambda stub: getattr(stub, method), sent, takes_long=True)
+        request = tables_pb2.AlterTableRequest(name=name, options=encode_options(options))
+        return await self._send(tables_pb2_grpc.TablesStub, lambda stub: stub.Alter, request, takes_long=True)
 
     async def sizes(self, table_id: str = "") -> sizes_pb2.ReadSizesResponse:
         """The sizes and rates of all tables, or of one table and its shards."""

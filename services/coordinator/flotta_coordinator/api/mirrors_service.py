@@ -9,14 +9,15 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from flotta_cluster import deprecated
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, Unavailable
 from flotta_cluster.features import Feature
 from flotta_cluster.health.mirror_reports import SILENCE
 from flotta_cluster.permissions import Right
 from flotta_cluster.tables.table_options import (
+    decode_options,
     moving_options,
+    without_defaults,
 )
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta import mirror_pb2_grpc
@@ -228,7 +229,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
     async def _commit(self, request: pb.CommitMirrorRequest) -> pb.MirrorResponse:
         await self._member.ready_session()
         moved_at = request.moved_at if self._member.level() >= Feature.REJOINS.level else 0
-        options = deprecated.read_options(request)
+        options = without_defaults(decode_options(request.options))
         if staying := sorted(options.keys() - moving_options(options).keys()):
             raise InvalidArgument(f"options: {staying[0]} does not move with a table")
         check_option_levels(self._member, options, above=Feature.MOVED_OPTIONS.level)

@@ -8,12 +8,12 @@ import asyncio
 import contextlib
 from typing import Any
 
-from flotta_cluster import deprecated
 from flotta_cluster.errors import Unavailable, Unfinished
 from flotta_cluster.features import Feature
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.permissions import ALL_TABLES
 from flotta_cluster.tables.namespaces import is_of_namespace
+from flotta_cluster.tables.table_options import decode_options, without_defaults
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.flotta import operator_pb2_grpc
 from google.protobuf.message import Message
@@ -278,7 +278,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     async def RestoreTables(self, request: pb.RestoreTablesRequest, context: Context) -> pb.OrderResponse:
         check_coordinators(self._member, Feature.RESTORES)
         for table in request.tables:
-            check_option_levels(self._member, deprecated.read_options(table))
+            check_option_levels(self._member, without_defaults(decode_options(table.options)))
             if table.indexes:
                 check_index_level(self._member, table.indexes)
                 omit_unusable_options(self._member, table.indexes)

@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from flotta_cluster import deprecated
+from flotta_cluster import previous_release
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, Unavailable, Unfinished
 from flotta_cluster.features import Feature, waits_for_finish
@@ -58,12 +58,12 @@ ANSWER_MS = 200  # part of the caller's time that is kept for the answer
 
 
 def _older(method: str) -> Any:
-    """An older form of CreateWithOptions or Alter. It is forwarded unchanged, since the leader may know no other."""
+    """A superseded form of CreateWithOptions or Alter; see `previous_release.py`."""
 
     async def serve(self: TablesService, request: Any, context: Context) -> Any:
         if method.startswith("Create"):
-            return await self._create(deprecated.create_request(method, request), context)
-        return await self._alter(deprecated.alter_request(request), context)
+            return await self._create(previous_release.create_request(method, request), context)
+        return await self._alter(previous_release.alter_request(request), context)
 
     serve.__name__ = method
     return at_leader()(serve)

@@ -15,14 +15,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from flotta_cluster import deprecated
 from flotta_cluster.errors import KvCode, PreconditionFailed, ServiceError
 from flotta_cluster.indexes.definitions import definitions_of
-from flotta_cluster.tables.table_options import (
-    encode_options,
-    moving_options,
-    options_in,
-)
 from flotta_proto.flotta.mirror_pb2 import (
     CommitMirrorRequest,
     MirrorRequest,
@@ -130,14 +124,10 @@ class MirrorPromotion:
         table = self._table
         request = CommitMirrorRequest(table_id=table.mirror.table.table_id, began=of.began, has_request_ids=True)
         request.moved_at = self._source.table.options.moved_at
-        options = self._source.moved_options  # not decoded here: the coordinators refuse what they do not know
-        if not self._source.HasField("moved_options"):  # the source runs a release before 0.5
-            options = encode_options(moving_options(options_in(self._source.table.options)))
-        deprecated.write_options(request, options)
-        method = "CommitWithOptions" if options.level > deprecated.LAST_LEVEL else "Commit"
+        request.options.CopyFrom(self._source.moved_options)  # not decoded: the coordinators refuse unknown ones
         table.is_committed = True  # the map may show it before the answer comes
         try:
-            await self._coordinators.call(MirrorsStub, method, request, self._in(COMMAND_TIMEOUT_MS))
+            await self._coordinators.call(MirrorsStub, "Commit", request, self._in(COMMAND_TIMEOUT_MS))
         except ServiceError:
             table.is_committed = False
             raise

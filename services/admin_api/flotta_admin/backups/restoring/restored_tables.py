@@ -17,7 +17,6 @@ from flotta_backup.format.files import compressed_bytes
 from flotta_backup.format.manifest import Manifest
 from flotta_backup.format.saved_permissions import saved_grants
 from flotta_backup.restore_plan import Target, saved_indexes
-from flotta_cluster import deprecated
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.findings import drop_lost_advice
@@ -85,7 +84,7 @@ async def make_tables(
     here = manifest.cluster_id if manifest.cluster_id == state.cluster_id else ""
     tables = [_table(target, manifest, target.saved.table_id if here else "") for target in wanted]
     for table, target in zip(tables, wanted, strict=True):
-        deprecated.write_options(table, encode_options(target.options))
+        table.options.CopyFrom(encode_options(target.options))
         if not target.resumes:  # a resumed table already holds an unknown share of its rows
             table.file_bytes = await asyncio.to_thread(compressed_bytes, directory, target.saved.shards)
     request = pb.RestoreTablesRequest(

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any, Final
 from uuid import uuid4
 
-from flotta_cluster import deprecated
+from flotta_cluster import previous_release
 from flotta_cluster.errors import InvalidArgument, NotFound, RateLimited
 from flotta_cluster.permissions import ALL_TABLES, Right
 from flotta_cluster.tables.namespaces import any_table_name_fault
@@ -41,12 +41,12 @@ def _checked_any(table: str) -> str:
 
 
 def _older(method: str) -> Any:
-    """An older form of CreateWithOptions or Alter."""
+    """A superseded form of CreateWithOptions or Alter; see `previous_release.py`."""
 
     async def serve(self: FlottaTablesService, request: Any, context: Any) -> Any:
         if method.startswith("Create"):
-            return await self.CreateWithOptions(deprecated.create_request(method, request), context)
-        return await self.Alter(deprecated.alter_request(request), context)
+            return await self.CreateWithOptions(previous_release.create_request(method, request), context)
+        return await self.Alter(previous_release.alter_request(request), context)
 
     return serve
 
@@ -92,7 +92,7 @@ class FlottaTablesService(CoordinatorProxy, TablesServicer):
         self._gateway.permissions.caller().require(Right.ADMIN, ALL_TABLES, "")
         if not request.table.token:
             request.table.token = uuid4().hex
-        response: pb.CreateTableResponse = await self._ask(*deprecated.create_call(request), context)
+        response: pb.CreateTableResponse = await self._ask("CreateWithOptions", request, context)
         return response
 
     async def Drop(self, request: pb.DropTableRequest, context: Any) -> pb.DropTableResponse:
@@ -122,7 +122,7 @@ class FlottaTablesService(CoordinatorProxy, TablesServicer):
             listed: pb.ListTablesResponse = await self._ask("List", pb.ListTablesRequest(name=name), context)
             table_id = listed.tables[0].table_id if listed.tables else ALL_TABLES
             permissions.caller().require(Right.ADMIN, table_id, name)
-        response: pb.SetTableOptionsResponse = await self._ask(*deprecated.alter_call(request), context)
+        response: pb.SetTableOptionsResponse = await self._ask("Alter", request, context)
         return response
 
     async def List(self, request: pb.ListTablesRequest, context: Any) -> pb.ListTablesResponse:

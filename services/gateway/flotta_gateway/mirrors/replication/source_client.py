@@ -18,12 +18,13 @@ import grpc.aio
 from flotta_cluster.cluster_ids import cluster_metadata
 from flotta_cluster.errors import ServiceError, Timeout, Unavailable, UnexpectedError
 from flotta_cluster.grpc_errors import from_rpc_error
+from flotta_cluster.tables.table_options import encode_options
 from flotta_proto.flotta.mirror_pb2 import AskRequest, AskResponse, DescribeRequest, DescribeResponse
 from flotta_proto.flotta.mirror_pb2_grpc import SourcesStub
 from flotta_proto.flotta.sizes_pb2 import ReadSizesRequest
 from flotta_proto.flotta.sizes_pb2_grpc import TableSizesStub
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
-from flotta_proto.flotta.tables_pb2 import SetTableOptionsRequest, SetTableOptionsResponse
+from flotta_proto.flotta.tables_pb2 import AlterTableRequest, SetTableOptionsResponse
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime import library_errors
@@ -115,8 +116,8 @@ class SourceClient:
     ) -> SetTableOptionsResponse:
         """Make a table of the source read-only, because the cluster `moved_to` takes it over.
         Raises SourceLost, or the ServiceError that a gateway has answered."""
-        request = SetTableOptionsRequest(name=table, read_only=True, moved_to=moved_to)
-        answer: SetTableOptionsResponse = await self._call(TablesStub, "SetOptions", request, cluster_id, deadline_ms)
+        request = AlterTableRequest(name=table, options=encode_options({"read_only": True}), moved_to=moved_to)
+        answer: SetTableOptionsResponse = await self._call(TablesStub, "Alter", request, cluster_id, deadline_ms)
         return answer
 
     async def close(self) -> None:

@@ -313,6 +313,7 @@ def test_full_backup_is_awaited_until_it_can_be_restored(
 ) -> None:
     monkeypatch.setattr(backups, "POLL_S", 0)
     saved = {"archive": "a", "bytes": 9, "lag_ms": 0, "gaps": [], "problem": None, "full_backup_ms": 5_000}
+    saved["is_stalled"] = False
     saved |= {"from_ms": None, "until_ms": 4_000, "waiting": ["orders"]}
     restorable = saved | {"from_ms": 5_000, "until_ms": 7_000, "waiting": []}
     admin.answers = {"POST /admin/archive/full-backups": {"requested_ms": 4_500}}
