@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import NamedTuple
 
 import pytest
-from flotta import Client, Entry, IndexInfo, InvalidArgumentError, TableInfo
+from flotta import Client, Entry, IndexInfo, TableInfo
 from flotta._core.arguments import as_ttl
 from flotta_cluster.tables.namespaces import is_of_namespace
 from flotta_cluster.tables.table_options import OPTIONS
@@ -122,6 +121,4 @@ def _can_be_emptied(info: TableInfo) -> bool:
 
 def _list_indexes(client: Client, table: str) -> list[IndexInfo]:
     """Without the progress of their builds."""
-    with suppress(InvalidArgumentError):  # a server of an earlier release has no indexes
-        return [replace(index, rows=0, shards_ready=0) for index in client.table(table).indexes()]
-    return []
+    return [replace(index, rows=0, shards_ready=0) for index in client.table(table).indexes()]

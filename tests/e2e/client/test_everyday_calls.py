@@ -7,6 +7,7 @@ import re
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass, field, replace
+from itertools import count
 from types import SimpleNamespace
 
 import pytest
@@ -26,6 +27,7 @@ from flotta import (
 )
 from flotta._sync.commits import transactions
 from flotta._sync.scheduling.permit_queues import Permit, PermitQueue
+from flotta.bulk.undo_writes import UndoWriter
 from flotta_gateway.faces.flotta import scans
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
@@ -433,17 +435,9 @@ def test_only_writers_of_the_conflicting_key_need_a_permit(client, name):
     assert seen == [[], [], [], [(name, b"hot")]] and not queues
 
 
-def test_slow_time_response_does_not_shorten_a_ttl(client, name, monkeypatch):
-    table, until_known, ahead_s = client.table(name, int), transactions.until_known, [0.0]
-    table.put("n", 1, ttl_ms=3_600_000)
-
-    def slow(*arguments, **options):
-        ahead_s[0] += 7_200
-        return until_known(*arguments, **options)
-
-    monkeypatch.setattr(client._calls.cluster.older_tables, "has_any", lambda *_: True)
-    monkeypatch.setattr(transactions, "until_known", slow)
-    monkeypatch.setattr("flotta._sync.transactions.kept_ttls.time", SimpleNamespace(monotonic=lambda: ahead_s[0]))
-    table.update("n", lambda old: old + 1)
-    entry = table.get("n")
-    assert entry.expire_time_ms - entry.update_time_ms > 3_000_000
+def test_slow_response_does_not_advance_the_time_that_undo_uses(client, name, monkeypatch):
+    table = client.table(name, int)
+    table.put("n", 1)
+    slow_clock = count(step=7_200)
+    monkeypatch.setattr("flotta.bulk.undo_writes.time", SimpleNamespace(monotonic=slow_clock.__next__))
+    assert 0 <= UndoWriter(client, name).time_ms(b"n") - table.get("n").update_time_ms < 3_600_000

@@ -3,13 +3,11 @@
 import asyncio
 
 import pytest
-from flotta import InvalidArgumentError, PreconditionFailedError, QueueStats, UpgradeRequiredError
+from flotta import InvalidArgumentError, PreconditionFailedError, QueueStats
 from flotta._async.queues import queue_limits
-from flotta._core.queues import queue_state
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_cluster.queues.limits import fence_txn, parse_rate
 from flotta_consensus.levels import LEVEL
-from flotta_storage.queues import stats_requests
 
 from tests.harness.cluster.whole_cluster import running
 from tests.harness.mirrors.two_sites import two_sites
@@ -95,7 +93,7 @@ async def test_mirror_shows_limits_refuses_changes_and_enforces_them_once_promot
         await check_same_limits(queue)
 
 
-async def test_bad_input_and_older_releases_store_nothing(tmp_path, monkeypatch):
+async def test_bad_input_stores_nothing(tmp_path):
     async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
         await cluster.create(1, 1)
         queue = cluster.client.queue(NAME)
@@ -114,16 +112,6 @@ async def test_bad_input_and_older_releases_store_nothing(tmp_path, monkeypatch)
         with pytest.raises(InvalidArgumentError, match="has no tags"):
             await cluster.client.queue(NAME, table="default").pause()
         assert [table.name for table in await cluster.client.tables()] == ["default"]
-
-        await queue.pause()
-        monkeypatch.setattr(queue_state, "_UPGRADED_S", 0)
-        monkeypatch.setattr(stats_requests, "lowest_level", lambda *_: 24)
-        with pytest.raises(UpgradeRequiredError, match="upgrade it first"):
-            await queue.limit(running=1)
-        refused = await cluster.web.patch("/admin/queues?name=images", json={"running": 1})
-        assert refused.status_code == 412 and "upgrade it first" in refused.text
-        await queue.resume()
-        assert await cluster.client.table("queues").count("!q{") == 0
 
 
 async def test_admin_api_changes_only_the_settings_that_it_names(tmp_path, monkeypatch):

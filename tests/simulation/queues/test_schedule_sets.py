@@ -6,11 +6,10 @@ from types import SimpleNamespace
 from zoneinfo import ZoneInfo
 
 import pytest
-from flotta import InvalidArgumentError, Schedule, UpgradeRequiredError
+from flotta import InvalidArgumentError, Schedule
 from flotta._async.queues.schedules import replace_schedules
 from flotta._core.queues.schedule_spec import new_declaration
 from flotta_storage.queues.older_nodes import promotion_obstacle
-from flotta_storage.replicas.replica_table import Replica
 
 from tests.simulation.queues.schedule_sites import HOUR_MS, site_of, utc_ms
 
@@ -133,14 +132,6 @@ def test_tick_is_skipped_until_the_previous_job_is_finished_or_dead(site):
     assert ticks_at(7) == (hour(7), hour(5))
     assert site.ticks() == [hour(7)]
     site.run(consumer.close())
-
-
-def test_older_node_refuses_only_sets_that_it_would_misread(site, monkeypatch):
-    monkeypatch.setattr(Replica, "level", lambda *_: 25)
-    assert site.run(site.mail.set_schedules(OLD))
-    with pytest.raises(UpgradeRequiredError, match="without overlap"):
-        site.run(site.mail.set_schedules([*NEW, Schedule("sync", HOURLY, "", overlap=False)]))
-    assert names(site) == ["cleanup", "digest"]
 
 
 def test_older_node_becomes_no_voter_beside_a_schedule_without_overlap(site):

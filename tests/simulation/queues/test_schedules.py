@@ -10,14 +10,12 @@ from flotta import (
     PreconditionFailedError,
     QueueStats,
     RateLimitedError,
-    UpgradeRequiredError,
 )
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_cluster.queues.cron import ScheduleError
 from flotta_proto.flotta.access_pb2 import ALL_TABLES, NONE, READ
 from flotta_proto.flotta.schedules_pb2 import Schedule
 from flotta_storage.queues import shard_schedules
-from flotta_storage.replicas.replica_table import Replica
 
 from tests.simulation.calm_site import CalmSite
 from tests.simulation.mirrors.mutual_mirrors import Place
@@ -273,13 +271,6 @@ def test_reader_may_list_schedules_but_not_change_them(site, monkeypatch):
             site.run(change)
     assert [info.value for info in site.run(mail.schedules())] == [b"all"]
     site.run(client.close())
-
-
-def test_older_node_refuses_a_new_schedule(site, monkeypatch):
-    monkeypatch.setattr(Replica, "level", lambda *_: 24)
-    with pytest.raises(UpgradeRequiredError):
-        site.run(site.mail.schedule("digest", HOURLY, "all"))
-    assert site.run(site.mail.schedules()) == []
 
 
 def test_schedules_survive_a_split_and_a_merge(site):

@@ -1,7 +1,7 @@
 """`Table.rewrite`: scans a range, and writes each page back in conditional commits.
 
 A batch that conflicts or is refused is bisected. A single row that still fails gets a transaction, which queues for a
-hot key, and keeps a TTL on an older cluster too.
+hot key.
 
 Invariants:
 - Progress is reported only when every row of the page is done or has failed.

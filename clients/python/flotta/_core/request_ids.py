@@ -63,7 +63,7 @@ class WriteIds:
         time_ms = response.time_ms
         known = self._known
         if not time_ms:
-            return  # an older cluster
+            return  # as in a gateway's own refusal
         ahead_ms = time_ms - self._clock.elapsed_ms()
         if response.untimely:
             self._known = ahead_ms, "s"

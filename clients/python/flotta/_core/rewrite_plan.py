@@ -128,7 +128,7 @@ def _halves(edits: list[Edit]) -> list[list[Edit]]:
 
 
 def txn_of(batch: list[Edit]) -> Txn:
-    """Only rows that expire need the step `rewrite`, which an older cluster refuses."""
+    """Only rows that expire need the step `rewrite`."""
     txn = Txn()
     by_version = Compare.VERSION
     for stored, value in batch:

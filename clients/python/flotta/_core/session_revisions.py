@@ -58,7 +58,7 @@ class SessionRevisions:
             table_id = table_of(response.status.shard_id)
             index = table_key_hash(table_id, request.key) % (count or 1)
             if not count or not revision or response.status.shard_id != shard_name(table_id, index):
-                # An older gateway reports no revision; or the number of shards changed while the request was under way.
+                # The response has no revision, or the number of shards changed while the request was in flight.
                 self.forget(request.key)
             else:
                 self._record(table_id, count, index, revision)

@@ -49,8 +49,6 @@ class Journal:
         if self.path is None:
             return
         content = {"format": _FORMAT, **asdict(reached)}
-        if not reached.written:  # older releases do not know the field
-            del content["written"]
         try:
             with atomic_file(self.path) as file:
                 file.write(json.dumps(content).encode("utf-8"))

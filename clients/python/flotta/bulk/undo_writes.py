@@ -6,13 +6,14 @@ commit, and one that fails is divided until the row that has caused it is alone.
 
 from __future__ import annotations
 
+import os
+import time
 from collections.abc import Iterable, Sequence
-from functools import partial
 from typing import Final
 
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.hashing import table_of
-from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, RestoreStep, Step, Txn
+from flotta_proto.flotta.txn_pb2 import CommitRequest, CommitResponse, Compare, GetStep, RestoreStep, Step, Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core import arguments
@@ -20,14 +21,15 @@ from flotta._core.messages import raise_unless_ok
 from flotta._core.requests.retries import nothing_written
 from flotta._core.rewrite_plan import Edit, Placement
 from flotta._sync.client import Client
-from flotta._sync.commits.transactions import answer_to
+from flotta._sync.commits.transactions import COMMIT, answer_to, until_known
 from flotta._sync.tables import calls_of_table
-from flotta._sync.transactions.kept_ttls import shard_time_ms
 from flotta.bulk.undo_plan import Restore
 from flotta.errors import DuplicateError, FlottaError, InvalidArgumentError, VersionMismatchError
 from flotta.models import Delete, Entry, Put
 
 _ROW_ERRORS: Final = (DuplicateError, InvalidArgumentError, VersionMismatchError)
+_DRIFT_MS_MAX: Final = 50
+_CLOCK_READS_MAX: Final = 2
 _PROBE: Final = Txn(failure=[Step(restore=RestoreStep(key=b"probe", create_time_ms=1))])
 """It has no compares, so its step never runs."""
 
@@ -45,14 +47,26 @@ class UndoWriter:
         """False if the cluster runs an older release, or its upgrade is not finished."""
         with nothing_written():
             response = self._send(_PROBE)
-            is_unknown_step = response.status.code == Status.INVALID_ARGUMENT  # older releases have no code for that
+            is_unknown_step = response.status.code == Status.INVALID_ARGUMENT  # 0.10.0 has no code for that
             if is_unknown_step or response.status.info.reason == ErrorReason.UPGRADE_REQUIRED:
                 return False
             raise_unless_ok(response.status)
         return True
 
     def time_ms(self, key: bytes) -> int:
-        return shard_time_ms(self._calls, partial(self._calls.attempts, None), key)
+        """The shard's time when a request that is sent now arrives. Only a request with an id gets it."""
+        txn = Txn(success=[Step(get=GetStep(key=key, keys_only=True))])
+        request = CommitRequest(table=self._calls.table, txn=txn)
+        for _ in range(_CLOCK_READS_MAX):  # after a slow answer it is not known when the shard looked at its clock
+            request.ctx.request_id = os.urandom(12).hex()
+            sent_s = time.monotonic()
+            with nothing_written():
+                response = until_known(self._calls, COMMIT, request, self._calls.attempts(None), writes=False)
+            raise_unless_ok(response.status)
+            took_ms = round((time.monotonic() - sent_s) * 1000)
+            if took_ms <= _DRIFT_MS_MAX:
+                break
+        return int(response.time_ms) + min(took_ms, _DRIFT_MS_MAX)
 
     def batch(self, requests: Sequence[Put | Delete]) -> Sequence[object]:
         """Other writes go first, because they may free unique values."""

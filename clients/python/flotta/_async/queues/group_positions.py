@@ -14,7 +14,6 @@ from flotta._async.calls import AsyncCalls
 from flotta._core.messages import raise_unless_ok
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
-from flotta.errors import UpgradeRequiredError
 from flotta.transport.methods import service
 
 _POSITION = service(pb, "JobGroups", "groups of jobs")["Position"]
@@ -31,6 +30,4 @@ async def _send(calls: AsyncCalls, queue: str, attempts: Attempts) -> int:
     with nothing_written():
         response: pb.PositionResponse = await calls.retry_on_overload(send, attempts)
         raise_unless_ok(response.status)
-    if not response.position:
-        raise UpgradeRequiredError(f"a storage node of queue {queue} runs a release without groups: upgrade it first")
     return response.position

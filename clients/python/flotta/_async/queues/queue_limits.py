@@ -12,7 +12,7 @@ from flotta_cluster.queues.limits import fence_txn, limit_txn, parse_change
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits.transactions import commit
 from flotta._async.queues.queue_calls import with_table
-from flotta._async.queues.release_gate import refuse_mirror, require_queue_controls
+from flotta._async.queues.queue_stats import refuse_mirror
 from flotta._core.requests.attempts import Attempts
 from flotta.errors import FlottaError, InvalidArgumentError, OutcomeUnknownError
 
@@ -23,10 +23,7 @@ async def change_limits(calls: AsyncCalls, queue: str, attempts: Attempts, **set
         change = parse_change(**settings)
     except InvalidArgument as error:
         raise InvalidArgumentError(error.message) from None
-    if change.restricts:
-        await require_queue_controls(calls, queue, attempts)
-    else:
-        await refuse_mirror(calls, queue, attempts)
+    await refuse_mirror(calls, queue, attempts)
     keys = QueueKeys(queue)
     await with_table(calls, attempts, partial(commit, calls, limit_txn(keys, change), attempts))
     if not change.restricts:

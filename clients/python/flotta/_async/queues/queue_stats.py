@@ -8,9 +8,11 @@ from flotta_proto.flotta import queue_stats_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.queues.queue_calls import with_table
 from flotta._core.messages import raise_unless_read
-from flotta._core.request_ids import WriteIds
 from flotta._core.requests.attempts import Attempts
+from flotta._core.requests.retries import nothing_written
+from flotta.errors import PreconditionFailedError
 from flotta.models import Duration, QueueStats
 from flotta.transport.methods import service
 
@@ -37,13 +39,23 @@ async def read_queue_stats(
 
 
 async def read_queue_time_ms(calls: AsyncCalls, name: str, timeout_ms: Duration | None) -> int:
-    """The time by which a queue's jobs are due. If the cluster is too old to report it, the client's estimate."""
-    page = await probe_queue_shard(calls, name, calls.attempts(timeout_ms))
-    return int(page.time_ms) or (calls.ids or WriteIds()).now_ms()
+    """The time by which a queue's jobs are due."""
+    page = await _probe_shard(calls, name, calls.attempts(timeout_ms))
+    return page.time_ms
 
 
-async def probe_queue_shard(calls: AsyncCalls, name: str, attempts: Attempts) -> pb.ListQueuesResponse:
-    """Ask for the time and the release level of a queue's shard. An older release counts one job instead."""
+async def refuse_mirror(calls: AsyncCalls, name: str, attempts: Attempts) -> None:
+    """Call this before changing a queue's schedules or limits. It creates the table if necessary."""
+    with nothing_written():
+        page = await with_table(calls, attempts, partial(_probe_shard, calls, name, attempts))
+    if page.is_mirror:
+        raise PreconditionFailedError(
+            f"table {calls.table} is a mirror: use groups, schedules and limits of queues at its source, or promote it"
+        )
+
+
+async def _probe_shard(calls: AsyncCalls, name: str, attempts: Attempts) -> pb.ListQueuesResponse:
+    """Ask a queue's shard for its time, and whether it is a mirror."""
     request = pb.ListQueuesRequest(table=calls.table, queue=name, count_max=1, time_only=True)
     send = partial(calls.cluster.exchange, _LIST, request, attempts, table=calls.table)
     page: pb.ListQueuesResponse = await calls.retry_on_overload(send, attempts)

@@ -16,7 +16,7 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.commits import cross_shard
 from flotta._async.commits.transactions import commit
 from flotta._async.queues.queue_calls import ensure_table, read_rows, scan_rows
-from flotta._async.queues.release_gate import refuse_mirror, require_queue_controls
+from flotta._async.queues.queue_stats import refuse_mirror
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core.messages import raise_unless_ok, scan_request
 from flotta._core.queues.queue_spec import QueueSpec
@@ -37,7 +37,7 @@ async def declare_schedule(calls: AsyncCalls, declared: ScheduleDeclaration, tim
         schedule = row_to_store(declared.row, row)
         if schedule is None:
             return False
-        await require_queue_controls(calls, declared.queue, attempts, declared.feature)
+        await refuse_mirror(calls, declared.queue, attempts)
         response = await commit(calls, write_txn(key, 0 if row is None else row.version, schedule), attempts)
         if response.succeeded:
             return True
@@ -62,10 +62,7 @@ async def replace_schedules(
         changes = plan_changes(declarations, [row for row in rows if row.key in declared_keys or is_replaced(row)])
         if not changes.written and not changes.removed:
             return False
-        for queue, feature in dict.fromkeys((written.queue, written.feature) for written in changes.written):
-            await require_queue_controls(calls, queue, attempts, feature)
-        if changes.removed:
-            await refuse_mirror(calls, queues[0], attempts)
+        await refuse_mirror(calls, queues[0], attempts)
         for written in changes.written:
             txn.success.add(put={"key": written.key, "value": written.row.SerializeToString()})
         for key in changes.removed:

@@ -9,7 +9,6 @@ from flotta._async.scheduling.batching import CallBatcher
 from flotta._async.scheduling.permit_queues import PermitQueue
 from flotta._async.scheduling.single_flight import SingleFlight
 from flotta._core.queues.queue_state import RECENT_CHECK_S, SharedQueueState
-from flotta._core.transactions.extended_puts import OlderTables
 
 BUSY_FROM = 256  # open requests or commits
 
@@ -26,9 +25,7 @@ class ClientState:
         self.job_queues = SharedQueueState()
         self.permit_queues: dict[Hashable, PermitQueue] = {}
         self.hot_keys: dict[Hashable, int] = {}  # of `reservations`: how long to reserve each
-        self.older_tables = OlderTables()
         self.get_all_unknown_until_s = 0.0  # of `table_gets`
-        self.expiries: dict[object, int] = {}  # of `update`
         self.bound_shapes: set[Hashable] = set()  # of `bound_checks`
         self.tagged_tables: set[str] = set()  # of `range_counts`; only a hint
         self.layouts: dict[str, tuple[str, int]] = {}  # of `cross_shard`: id and shard count, by table

@@ -7,7 +7,6 @@ refused.
 from __future__ import annotations
 
 import threading
-import time
 from dataclasses import replace
 from enum import Enum, auto
 from typing import TYPE_CHECKING
@@ -23,7 +22,6 @@ from flotta._async.connections import Cluster
 from flotta._async.open_calls import OpenCalls
 from flotta._async.primitives import Event
 from flotta._async.transactions.contention import AsyncContention
-from flotta._async.transactions.kept_ttls import set_estimated_ttls
 from flotta._core.entry_drafts import entry_in
 from flotta._core.messages import raise_unless_ok
 from flotta._core.requests.attempts import Attempts
@@ -40,7 +38,6 @@ from flotta.errors import (
     NoTableError,
     OutcomeUnknownError,
     PayloadTooLargeError,
-    PreconditionFailedError,
     UnavailableError,
 )
 from flotta.models import Entry
@@ -49,7 +46,6 @@ if TYPE_CHECKING:
     from flotta._async.transactions.txn_jobs import AsyncTxnJobs
 
 CONFLICTS_TO_LOCK_DEDUP = 2
-_OLDER_REFUSALS = (InvalidArgumentError, PreconditionFailedError)  # without their subclasses
 _NOT_WRITTEN = "nothing was written"
 _IN_DOUBT = "what the function wrote may have been committed"
 
@@ -132,8 +128,6 @@ class AsyncFunctionRun(RunAccesses):
     def may_delegate_dedup(self) -> bool:
         """Whether to let the shards drop duplicate jobs. If another shard must decide, that locks the deduplication key
         exclusively, so it is a last resort."""
-        if self.cluster.older_tables.has_any(list(self.tables), time.monotonic()):
-            return False
         has_other_home = bool(self.request_id or self.queries())
         return not has_other_home or self.earlier_conflicts >= CONFLICTS_TO_LOCK_DEDUP
 
@@ -301,9 +295,9 @@ class AsyncFunctionRun(RunAccesses):
             if step is not None and step.HasField("put"):
                 put = step.put
                 txns[place[0]].success.add(get=pb.GetStep(key=put.key, keys_only=True))
-        if writes and self._has_extended_puts(txns):
-            response = await self._send_extended(txns, kept_result)
-        elif writes or kept_result:
+        if writes:
+            response = await self._send_once(self._with_extended_puts(txns), kept_result)
+        elif kept_result:
             response = await self._send_once(txns, kept_result)
         else:
             with nothing_written():
@@ -315,34 +309,12 @@ class AsyncFunctionRun(RunAccesses):
             self.passed_on = replace(entry_in(results[-1].rows[0], None), value=put.value)
         return response.succeeded
 
-    def _has_extended_puts(self, txns: dict[str, pb.Txn]) -> bool:
-        return self._has_delegated_jobs() or any(self.tables[name].kept_expiries for name in txns)
-
-    def _has_delegated_jobs(self) -> bool:
-        return self.jobs is not None and bool(self.jobs.delegated)
-
-    async def _send_extended(
-        self, txns: dict[str, pb.Txn], kept_result: bytes
-    ) -> pb.CommitResponse | pb.CrossShardResponse:
-        """Commit with the steps of `extended_puts`, or else without them. Older releases have no code for an unknown
-        step, but a refusal for any other reason is repeated."""
-        older = self.calls.cluster.older_tables
-        is_known_as_older = older.has_any(txns, time.monotonic())
-        if not is_known_as_older:
-            extended = {name: with_rewrites(txn, self.tables[name].kept_expiries) for name, txn in txns.items()}
-            if self.jobs is not None:
-                extended = self.jobs.with_delegated(extended)
-            try:
-                return await self._send_once(extended, kept_result)
-            except _OLDER_REFUSALS as refusal:
-                if type(refusal) not in _OLDER_REFUSALS:
-                    raise
-        await set_estimated_ttls(self.calls, txns, self.tables, self.new_attempts)
-        response = await self._send_once(txns, kept_result)
-        # A conflict can hide another reason. But the next run has to read its deduplication keys.
-        if not is_known_as_older and (response.succeeded or self._has_delegated_jobs()):
-            older.note(txns, time.monotonic())
-        return response
+    def _with_extended_puts(self, txns: dict[str, pb.Txn]) -> dict[str, pb.Txn]:
+        extended = dict(txns)
+        for name, txn in txns.items():
+            if kept_expiries := self.tables[name].kept_expiries:
+                extended[name] = with_rewrites(txn, kept_expiries)
+        return extended if self.jobs is None else self.jobs.with_delegated(extended)
 
     async def _send_once(
         self, txns: dict[str, pb.Txn], kept_result: bytes

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from flotta_cluster.features import Feature
 from flotta_cluster.requests.query_checks import QUERIED_ROWS_MAX
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 from flotta_proto.flotta.txn_pb2 import Snapshot
@@ -12,12 +11,10 @@ from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.indexes import AsyncIndexPager
-from flotta._async.transactions.written_positions import QUERIES_AFTER_WRITES
 from flotta._core.messages import PAGE_ROWS, scan_request
 from flotta._core.paging.pages import entries_of
 from flotta._core.requests.attempts import Attempts
 from flotta._core.transactions.txn_queries import StoredRows
-from flotta.errors import InvalidArgumentError
 from flotta.models import Entry
 
 SPARE_ROWS = 16  # that a first page has for hidden rows, at most
@@ -46,8 +43,6 @@ class AsyncQueryReader:
         if self._lacks_last_position() and not self._query.wants_position:
             self._query.wants_position = True
             self.stored = await self._read_pages(snapshot, attempts)
-        if self._lacks_last_position():
-            raise _older_gateway(Feature.TRANSACTION_QUERIES.label)
         return self.stored.entries
 
     def _lacks_last_position(self) -> bool:
@@ -69,10 +64,6 @@ class AsyncQueryReader:
             reply = await pager.ask(request)
             page = entries_of(reply)
             columns = reply.columns
-            if not columns.index_definition:
-                raise _older_gateway(Feature.TRANSACTION_QUERIES.label)
-            if self.has_positions and page and not columns.positions:
-                raise _older_gateway(QUERIES_AFTER_WRITES)
             entries += page
             positions += columns.positions
             visible += sum(entry.key not in self._written_keys for entry in page)
@@ -88,7 +79,3 @@ class AsyncQueryReader:
             return 0
         spare = hidden + min(len(self._written_keys), SPARE_ROWS)
         return min(self._needed - visible + spare, PAGE_ROWS)
-
-
-def _older_gateway(feature: str) -> InvalidArgumentError:
-    return InvalidArgumentError(f"a gateway runs a release without {feature}: upgrade it first")

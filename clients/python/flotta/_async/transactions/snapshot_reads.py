@@ -47,7 +47,7 @@ class AsyncSnapshotReads:
         self._tables: set[str] = set()  # of all lost runs
         self._snapshots: dict[str, pb.Snapshot] = {}
         self._opened = 0
-        self._is_refused = False  # by an older release, or a mirror
+        self._is_refused = False  # as by a mirror
         self.is_consistent = False
 
     async def open(self, tables: Iterable[str]) -> None:

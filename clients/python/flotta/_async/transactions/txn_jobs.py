@@ -165,7 +165,7 @@ class AsyncTxnJobs:
             name, row = self._delegable.pop()
             if (name, row) not in self._versions:
                 self.delegated.setdefault(name, []).append(row)
-                self._versions[name, row] = 0  # an older cluster gets this compare
+                self._versions[name, row] = 0  # the shard decides, so it is not read
         duplicates = []
         for name, txns in list(self._deduplicated.items()):
             calls = self._calls.of_table(name)

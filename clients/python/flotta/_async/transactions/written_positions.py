@@ -17,8 +17,7 @@ from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.txn_accesses import WrittenRow, written_entry
 from flotta.transport.methods import service
 
-QUERIES_AFTER_WRITES = "queries after a transaction's writes"
-_EXTRACT = service(pb, "IndexQueries", QUERIES_AFTER_WRITES)["Extract"]
+_EXTRACT = service(pb, "IndexQueries", "queries after a transaction's writes")["Extract"]
 
 
 async def locate_puts(

@@ -14,24 +14,6 @@ from flotta._core.request_ids import APART_MS
 
 _JOBS_PER_MS = TICK_COUNTER
 RECENT_CHECK_S = 0.02  # too short for a table to be dropped, created again and given a leader
-_UPGRADED_S = 10.0
-_UPGRADED_QUEUES_MAX = 10_000
-
-
-class UpgradedQueues:
-    """The queues whose shards recently had only replicas that know groups, schedules and limits."""
-
-    def __init__(self) -> None:
-        self._checked_s: dict[tuple[str, str], float] = {}  # by table and queue
-
-    def note(self, table: str, queue: str, now_s: float) -> None:
-        if len(self._checked_s) >= _UPGRADED_QUEUES_MAX:
-            self._checked_s.clear()
-        self._checked_s[table, queue] = now_s
-
-    def includes(self, table: str, queue: str, now_s: float) -> bool:
-        checked_s = self._checked_s.get((table, queue))
-        return checked_s is not None and now_s - checked_s < _UPGRADED_S
 
 
 class SharedQueueState:
@@ -40,7 +22,6 @@ class SharedQueueState:
     def __init__(self) -> None:
         self.checked_tables: set[str] = set()  # they existed, with tags
         self._checked_s: dict[str, float] = {}
-        self.upgraded = UpgradedQueues()
         self.consumers: dict[object, Any] = {}  # by heartbeat; the client closes them
         self.shared_takes: WeakValueDictionary[object, Any] = WeakValueDictionary()  # their consumers keep them
         self.contended = ContendedDedup()

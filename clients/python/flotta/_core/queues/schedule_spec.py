@@ -9,7 +9,6 @@ from datetime import UTC, tzinfo
 from typing import Any, Final, NamedTuple, TypeVar
 
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.features import Feature
 from flotta_cluster.queue_rows import PRIORITY_MAX, queue_name_fault
 from flotta_cluster.queues.cron import CronRule, ScheduleError, check_steps, normalize_cron
 from flotta_cluster.queues.schedules import CATCH_UP_MS_MAX, SCHEDULE_BODY_BYTES_MAX, StoredSchedule
@@ -30,10 +29,6 @@ class ScheduleDeclaration(NamedTuple):
     queue: str
     key: bytes
     row: ScheduleRow
-
-    @property
-    def feature(self) -> Feature:
-        return Feature.SCHEDULE_STATES if self.row.no_overlap else Feature.QUEUE_CONTROLS
 
 
 class ScheduleChanges(NamedTuple):

@@ -1,6 +1,6 @@
 """Turns plain puts of a commit into the steps `rewrite` and `put_unless`. Pure.
 
-A run buffers only plain puts, because an older cluster refuses these steps, and its commit is then sent without them.
+A run buffers only plain puts, which its own reads and queries understand.
 """
 
 from __future__ import annotations
@@ -8,24 +8,6 @@ from __future__ import annotations
 from collections.abc import Container, Iterable
 
 from flotta_proto.flotta.txn_pb2 import Compare, PutStep, PutUnlessStep, Step, Txn
-
-REFUSED_S = 10.0  # then the steps are tried again
-TABLES_MAX = 1_000
-
-
-class OlderTables:
-    """The tables that recently refused the steps `rewrite` and `put_unless`."""
-
-    def __init__(self) -> None:
-        self._until_s: dict[str, float] = {}
-
-    def note(self, tables: Iterable[str], now_s: float) -> None:
-        if len(self._until_s) >= TABLES_MAX:
-            self._until_s.clear()
-        self._until_s.update(dict.fromkeys(tables, now_s + REFUSED_S))
-
-    def has_any(self, tables: Iterable[str], now_s: float) -> bool:
-        return any(now_s < self._until_s.get(table, 0) for table in tables)
 
 
 def with_rewrites(txn: Txn, keys: Container[bytes]) -> Txn:
