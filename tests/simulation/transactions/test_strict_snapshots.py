@@ -7,7 +7,7 @@ from flotta_proto.flotta.txn_pb2 import OpenTablesRequest, ScanRequest
 from flotta_proto.flotta.txn_pb2_grpc import SnapshotsStub
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
-from flotta_storage.scans.scan_cursor import STEP_BYTES
+from flotta_storage.scans.chunks import STEP_BYTES
 from flotta_storage.scans.scan_requests import ShardScanner
 from flotta_storage.views.view_requests import Views
 from flotta_storage.views.write_pauses import WritePauses

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable, Sequence
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import patch
 
 from flotta_cluster.hashing import DEFAULT_TABLE, shard_name, table_key_hash
 from flotta_cluster.shard_map import ShardMap
@@ -25,13 +24,13 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, SCAN_SHARDS, Operation, Reply
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_replica.merged_keys import KeyRanges
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_storage.core import keys
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.scans import scan_cursor
-from flotta_storage.scans.scan_cursor import Cursor
 
+from tests.harness.storage.native_reader import read_part
 from tests.unit.gateway.gateway_support import NODES, Observer, face_context
 
 Answer = Callable[[Operation], Reply | None]
@@ -43,15 +42,10 @@ class SortedView:
     def __init__(self, rows: dict[bytes, bytes]) -> None:
         self._rows = sorted((keys.data_key(key), encode_row(1, 1, 1, 0, value)) for key, value in rows.items())
 
-    def get(self, key: bytes) -> bytes | None:
-        return dict(self._rows).get(key)
-
-    def multi_get(self, names: Sequence[bytes]) -> list[bytes | None]:
-        return [self.get(name) for name in names]
-
-    def scan(self, low: bytes, high: bytes | None, *, reverse: bool = False, limit: int | None = None) -> Any:
-        rows = [row for row in self._rows if row[0] >= low and (high is None or row[0] < high)]
-        return iter((rows[::-1] if reverse else rows)[:limit])
+    def stream_ranges(self, ranges: KeyRanges) -> Any:
+        low, high = ranges.outer_bounds()
+        rows = [row for row in self._rows if low <= row[0] < high]
+        return iter(rows[::-1] if ranges.reverse else rows)
 
 
 class Node:
@@ -166,21 +160,10 @@ class ScanWorld:
         view = SortedView(
             {key: row for key, row in self.rows.items() if table_key_hash(self.table, key) % count == index}
         )
-        cursor = Cursor(view, ShardState(request.shard_id, self.table, 1, index, count, 1), request.scan, 0)
-        steps = 0
-        with patch.object(scan_cursor, "STEP_ROWS", self.step_rows):
-            while not cursor.ended:
-                cursor.step()
-                steps += 1
-                if steps == self.steps_max:
-                    cursor.stop()
-        cursor.part.revision, cursor.part.guarantee = 300, LINEARIZABLE
-        return Reply(
-            call=request.call,
-            code=Status.OK,
-            shard_id=request.shard_id,
-            value=cursor.serialised(),
-        )
+        state = ShardState(request.shard_id, self.table, 1, index, count, 1)
+        part = read_part(view, state, request.scan, steps_max=self.steps_max, step_rows=self.step_rows)
+        part.revision, part.guarantee = 300, LINEARIZABLE
+        return Reply(call=request.call, code=Status.OK, shard_id=request.shard_id, value=part.SerializeToString())
 
     async def page(self, timeout_ms: int = 10_000, **fields: Any) -> ScanResponse:
         context = SimpleNamespace(time_remaining=lambda: timeout_ms / 1000, peer=lambda: "client:1")

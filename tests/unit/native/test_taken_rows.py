@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
-from flotta_native import take_rows
-from flotta_proto.flotta.storage_pb2 import ScanPart
+from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_storage.core.rows import encode_row
+from flotta_storage.core.shard_state import new_shard_state
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.harness.storage.native_reader import read_part
+
 NUMBERS = st.integers(0, (1 << 64) - 1)
+
+
+def part_of(key: bytes, row: bytes, keys_only: bool = False) -> ScanPart:
+    view = SimpleNamespace(stream_ranges=lambda _: iter([(b"d" + key, row)]))
+    return read_part(view, new_shard_state("shard-0", "default", 0, 1), ScanRange(rows_max=1, keys_only=keys_only))
 
 
 @given(st.binary(min_size=1, max_size=1024), st.binary(max_size=300), NUMBERS, NUMBERS, NUMBERS, NUMBERS)
@@ -19,24 +28,13 @@ def test_row_matches_the_protobuf_encoding(
 ) -> None:
     row = encode_row(version, created, updated, expires, value)
     for keys_only, fields in ((False, {"value": value}), (True, {"value_bytes": len(value)})):
-        block, count, _, end, overdue = take_rows(
-            [(b"d" + key, row)], 1, [], 0, None, 1, 1 << 20, True, keys_only, False, False, []
-        )
+        part = part_of(key, row, keys_only)
         message = KeyValue(
             key=key, version=version, create_time_ms=created, update_time_ms=updated, expire_time_ms=expires, **fields
         )
-        part = ScanPart(keys=[key], entries=[message.SerializeToString()])
-        assert (block, count, end, overdue) == (part.SerializeToString(), 1, 1, False)
-
-
-def test_rows_of_an_index_are_listed_under_their_own_positions() -> None:
-    live = (b"dk", encode_row(1, 1, 1, 0, b"v"))
-    expired = (b"dx", encode_row(1, 1, 1, 5, b"v"))
-    positions = [b"a#k", b"b#x", b"c#k", b"d#k"]
-    block, *_ = take_rows([live, expired, live, live], 1, [], 9, None, 2, 1 << 20, True, False, False, False, positions)
-    assert ScanPart.FromString(block).keys == [b"a#k", b"c#k"]
+        assert (part.keys, part.entries, part.count) == ([key], [message.SerializeToString()], 1)
 
 
 def test_another_format_is_an_error() -> None:
     with pytest.raises(ValueError, match="another format"):
-        take_rows([(b"dk", b"\x02" + bytes(40))], 1, [], 0, None, 1, None, True, False, False, False, [])
+        part_of(b"k", b"\x02" + bytes(40))

@@ -24,7 +24,7 @@ from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.indexes.build_commands import build_payload, define_payload
 from flotta_storage.replicas.read_gate import open_view
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.scans.chunks import open_chunk
+from flotta_storage.scans.chunks import Chunk
 from flotta_storage.txns.txn_command import txn_payload
 
 from tests.unit.storage.split_children import REGISTRY, T0, VOTERS, entry
@@ -43,7 +43,7 @@ def txn_of(ttl_ms=0, **rows):
 def chunk_of(kind, scan, views, reader=None):
     first, *others = (view.state.shard_id for view in views)
     request = Operation(kind=kind, scan=scan, shard_id=first, more_shard_ids=others, more_epochs=[0] * len(others))
-    return (reader or open_chunk)(NodeScan.of(request.SerializeToString()), views, LINEARIZABLE)
+    return (reader or Chunk)(NodeScan.of(request.SerializeToString()), views, LINEARIZABLE)
 
 
 class QueryResult(NamedTuple):

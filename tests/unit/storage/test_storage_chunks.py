@@ -27,7 +27,7 @@ HEADS = [b"s:%c#" % letter for letter in b"abcdefg"]
 @pytest.fixture(params=["native", "python"])
 def reader(request, monkeypatch):
     if request.param == "python":
-        monkeypatch.setattr(indexed_shard, "open_chunk", PythonChunk)
+        monkeypatch.setattr(indexed_shard, "Chunk", PythonChunk)
 
 
 def test_entries_agree_with_rows_beside_every_kind_of_write(monkeypatch):

@@ -1,19 +1,18 @@
 """A chunk under way: the reader of one request, over the views that the read gate has opened for it. Pure.
 
-The native reader (`native/src/py/scan_reader.rs`) reads all ranges. Python's cursor looks up single keys in snapshots.
+This module chooses the streams of keys. The native reader (`native/src/py/scan_reader.rs`) turns them into the reply.
 
 Invariant: all steps of a chunk read the states in which it was opened.
 """
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Final, NamedTuple
 
 from flotta_native import NodeScan, ScanReader
-from flotta_proto.flotta.storage_pb2 import ReadGuarantee, ScanRange
+from flotta_proto.flotta.storage_pb2 import ScanRange
 from flotta_replica.api import FrozenView, Row, View
 from flotta_replica.merged_keys import KeyRanges
 
@@ -23,9 +22,10 @@ from flotta_storage.replicas.read_gate import OpenIndex, ShardView
 from flotta_storage.scans.client_view import KeyFilter
 from flotta_storage.scans.index_positions import entry_ranges
 from flotta_storage.scans.read_locks import blocking_keys, covered_range, is_covered
-from flotta_storage.scans.scan_cursor import STEP_BYTES, STEP_ROWS, Cursor
 from flotta_storage.scans.special_keys import SPECIAL_KEYS_MAX, SpecialKeys, list_special_keys
 
+STEP_ROWS: Final = 128  # about half a millisecond
+STEP_BYTES: Final = 256 << 10
 STEP_KEYS: Final = 2_048  # that are counted without their rows; about a millisecond
 BLOCK_KEYS: Final = 256  # a write makes the next count read this many again
 EXPIRED_KEYS_MAX: Final = 128  # of a shard, for a count in the order of keys
@@ -47,40 +47,60 @@ class ChunkRefused(Exception):
     """These views cannot answer the request. The text says why."""
 
 
-def open_chunk(
-    request: NodeScan, views: list[ShardView], guarantee: ReadGuarantee.ValueType, looked_up: Sequence[bytes] = ()
-) -> Chunk:
-    """A new chunk for the request. `looked_up` has the only keys that a scan of a snapshot wants. Raises ChunkRefused
-    or StateCorrupt."""
-    if looked_up:
-        return LookupChunk(request, views[0], guarantee, looked_up)
-    return NativeChunk(request, views, guarantee)
-
-
-class Chunk(ABC):
+class Chunk:
     """The rows of one reply, while they are being read. Call `freeze` before any of the replicas applies an entry,
-    unless the chunk is closed by then."""
+    unless the chunk is closed by then.
 
-    reader: ScanReader | Cursor
+    With `begun`, it continues a reader that has taken a step in these states, which have no locks. `looked_up` has the
+    only keys that a scan of one frozen view wants. Raises ChunkRefused or StateCorrupt."""
+
     _frozen: Sequence[FrozenView] = ()
     _first_locks: Sequence[bytes | None] = ()  # of each view, in the order of keys
 
-    def __init__(self, request: NodeScan, views: list[ShardView]) -> None:
+    def __init__(
+        self,
+        request: NodeScan,
+        views: list[ShardView],
+        guarantee: int,
+        begun: ScanReader | None = None,
+        *,
+        looked_up: Sequence[bytes] = (),
+    ) -> None:
         self.views = views
         self._request = request
+        self._looked_up = looked_up
         index_id = request.index_id
         self._index = None if index_id is None else _index_of(views, index_id)
+        if begun is not None:
+            self.reader = begun
+            return
+        if len(views) > 1 and len({(view.state.table, view.state.shard_count) for view in views}) > 1:
+            raise ChunkRefused("the shards differ in their table or shard count")
+        self.reader = self._open_reader(guarantee)
+        if self.reader.checks_locks:
+            self._first_locks = [self._first_lock(view) for view in views]
 
-    @abstractmethod
     def step(self) -> float:
         """Read some rows, and return about how much of a full step that took."""
+        return self.reader.step(self, STEP_ROWS, STEP_BYTES, STEP_KEYS, 1)
 
-    @abstractmethod
+    def stream_span(self, place: int, low: bytes, high: bytes) -> Iterator[Row]:
+        """The stored keys of one shard in a span whose number the reader does not remember."""
+        self.freeze()
+        return self.views[place].rows.stream_ranges(KeyRanges(b"", [b""], low, high, self._scan.reverse))
+
+    def stream_rest(self, place: int, cut: bytes) -> Iterator[Row]:
+        """The scan of one shard from this tail on, or all of it, for the reader."""
+        self.freeze()
+        ranges = self._ranges
+        if cut:
+            ranges = ranges._replace(end=cut) if ranges.reverse else ranges._replace(start=cut)
+        return self.views[place].rows.stream_ranges(ranges)
+
     def overdue_view(self) -> ShardView | None:
         """The shard in which a row has expired by the clock alone. No row of the chunk may be returned then."""
-
-    @abstractmethod
-    def _locked_entries(self, place: int) -> Sequence[bytes]: ...
+        place = self.reader.overdue_shard
+        return None if place is None else self.views[place]
 
     def blocker(self) -> tuple[ShardView, Footprint] | None:
         """The shard and the locked keys that an ended chunk has to wait for."""
@@ -115,10 +135,11 @@ class Chunk(ABC):
             return KeyRanges(DATA_PREFIX, [b""], scan.start, scan.end, scan.reverse)
         return entry_ranges(scan, scan.start, scan.end)
 
-    def _first_lock(self, view: ShardView, rows: View) -> bytes | None:
+    def _first_lock(self, view: ShardView) -> bytes | None:
         if self._index is not None or not view.checks_locks:
             return None
         scan = self._scan
+        rows: View = KeyFilter(view.rows, self._looked_up) if self._looked_up else view.rows
         return first_unreadable(rows, view.ledger(), scan.start, scan.end, view.group_ms, reverse=scan.reverse)
 
     def _locked_keys(self, place: int) -> Footprint | None:
@@ -129,58 +150,18 @@ class Chunk(ABC):
             first = self._first_locks[place]
             is_blocked = first is not None and is_covered(scan, rest, first)
             return Footprint(scans=[covered_range(scan, rest)]) if is_blocked else None
-        keys = blocking_keys(self.views[place], self._index.spec, scan, rest, self._locked_entries(place))
+        keys = blocking_keys(self.views[place], self._index.spec, scan, rest, self.reader.locked_entries(place))
         return Footprint(reads=keys) if keys else None
 
-
-class NativeChunk(Chunk):
-    """A chunk of ranges, which the native reader reads. With `begun`, it continues a reader that has taken a step in
-    these states, which have no locks."""
-
-    reader: ScanReader
-
-    def __init__(
-        self, request: NodeScan, views: list[ShardView], guarantee: int, begun: ScanReader | None = None
-    ) -> None:
-        super().__init__(request, views)
-        if begun is not None:
-            self.reader = begun
-            return
-        if len(views) > 1 and len({(view.state.table, view.state.shard_count) for view in views}) > 1:
-            raise ChunkRefused("the shards differ in their table or shard count")
-        if request.is_plain_page and views[0].is_live:
-            self.reader = ScanReader.of_live_rows(request, views, self._index, guarantee)
-        else:
-            self.reader = self._open_reader(guarantee)
-        if self.reader.checks_locks:
-            self._first_locks = [self._first_lock(view, view.rows) for view in views]
-
-    def step(self) -> float:
-        return self.reader.step(self, STEP_ROWS, STEP_BYTES, STEP_KEYS, 1)
-
-    def stream_span(self, place: int, low: bytes, high: bytes) -> Iterator[Row]:
-        """The stored keys of one shard in a span whose number the reader does not remember."""
-        self.freeze()
-        return self.views[place].rows.stream_ranges(KeyRanges(b"", [b""], low, high, self._scan.reverse))
-
-    def stream_rest(self, place: int, cut: bytes) -> Iterator[Row]:
-        """The scan of one shard from this tail on, or all of it, for the reader."""
-        self.freeze()
-        ranges = self._ranges
-        if cut:
-            ranges = ranges._replace(end=cut) if ranges.reverse else ranges._replace(start=cut)
-        return self.views[place].rows.stream_ranges(ranges)
-
-    def overdue_view(self) -> ShardView | None:
-        place = self.reader.overdue_shard
-        return None if place is None else self.views[place]
-
-    def _locked_entries(self, place: int) -> Sequence[bytes]:
-        return self.reader.locked_entries(place)
-
     def _open_reader(self, guarantee: int) -> ScanReader:
-        """A reader of any request but a plain page of live views."""
         request = self._request
+        if self._looked_up:
+            (view,) = self.views
+            assert not view.is_live and self._index is None, "only snapshots have lookups, in the order of keys"
+            rows = KeyFilter(view.rows, self._looked_up).scan(*self._ranges.outer_bounds(), reverse=self._scan.reverse)
+            return ScanReader.of_rows(request, self.views, None, guarantee, [rows])
+        if request.is_plain_page and self.views[0].is_live:
+            return ScanReader.of_live_rows(request, self.views, self._index, guarantee)
         special_keys = self._list_special_keys() if self._scan.count_only or self._scan.positions_only else None
         if special_keys is not None and self._counts_blocks():
             reader = ScanReader.of_blocks(
@@ -217,34 +198,6 @@ class NativeChunk(Chunk):
                 return None
             listed.append(special)
         return listed
-
-
-class LookupChunk(Chunk):
-    """A chunk that looks up a few keys in a snapshot, in the order of keys."""
-
-    reader: Cursor
-
-    def __init__(
-        self, request: NodeScan, view: ShardView, guarantee: ReadGuarantee.ValueType, looked_up: Sequence[bytes]
-    ) -> None:
-        super().__init__(request, [view])
-        self._first_locks = [self._first_lock(view, KeyFilter(view.rows, looked_up))]
-        self.freeze()
-        (view,) = self.views
-        self.reader = Cursor(KeyFilter(view.rows, looked_up), view.state, self._scan, view.group_ms, view.wall_ms())
-        self.reader.part.revision = view.revision
-        self.reader.part.guarantee = guarantee
-
-    def step(self) -> float:
-        share = min(self.reader.rows_wanted() / STEP_ROWS, 1)
-        self.reader.step()
-        return share
-
-    def overdue_view(self) -> ShardView | None:
-        return self.views[0] if self.reader.overdue else None
-
-    def _locked_entries(self, place: int) -> Sequence[bytes]:
-        return ()
 
 
 def _index_of(views: list[ShardView], index_id: int) -> OpenIndex | None:

@@ -40,7 +40,7 @@ from flotta_storage.requests.connection import Answer, Connection
 from flotta_storage.requests.guarantees import STRONG, Demand, ReadConsistency
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.scans.chunks import STEP_LIMITS, Chunk, ChunkRefused, NativeChunk, StepLimits, open_chunk
+from flotta_storage.scans.chunks import STEP_LIMITS, Chunk, ChunkRefused, StepLimits
 from flotta_storage.scans.client_view import ClientView
 from flotta_storage.scans.scan_checks import MERGED_KINDS, check_scan_request
 from flotta_storage.scans.scan_load import ScanLoad
@@ -133,7 +133,7 @@ class ShardScanner:
 
     def open_at_once(
         self, request: NodeScan, replicas: Sequence[Replica], guarantee: int, begun: ScanReader | None
-    ) -> NativeChunk:
+    ) -> Chunk:
         """A chunk for an arriving scan, whose replicas have its epochs and give its guarantee. Raises ChunkRefused or
         StateCorrupt."""
         stamp_ms = self._shards.stamps.of if guarantee == LINEARIZABLE else None
@@ -143,7 +143,7 @@ class ShardScanner:
             if view is None:
                 raise ChunkRefused("the replica is empty or sealed")
             views.append(view)
-        return NativeChunk(request, views, guarantee, begun)
+        return Chunk(request, views, guarantee, begun)
 
     def first_step_divisor(self) -> int:
         """The divisor of the first step of a long scan that arrives now. It is short if `adopt` would discard it."""
@@ -300,10 +300,11 @@ class ShardScanner:
         try:
             if scan.kept is not None:
                 parsed = _parsed(request)
-                return open_chunk(parsed, [scan.kept.shard], ANY, request.keys if parsed.index_id is None else ())
+                looked_up = request.keys if parsed.index_id is None else ()
+                return Chunk(parsed, [scan.kept.shard], ANY, looked_up=looked_up)
             if isinstance(views := self._open_views(scan), Reply):
                 return views
-            return open_chunk(_parsed(request), views, replies.GUARANTEES[scan.demand.guarantee])
+            return Chunk(_parsed(request), views, replies.GUARANTEES[scan.demand.guarantee])
         except ChunkRefused as reason:
             if scan.kept is None:
                 return replies.unavailable(request, str(reason))

@@ -102,7 +102,7 @@ class ReplicaChecks:
             expected = sum(values is not None for row in live for values in _indexed(spec.name, *row).values())
         request = NodeScan.of(Operation(kind=SCAN_EXTENDED, scan=scan).SerializeToString())
         assert request is not None
-        with closing(chunks.NativeChunk(request, [view], ANY)) as chunk:
+        with closing(chunks.Chunk(request, [view], ANY)) as chunk:
             while not chunk.reader.ended:
                 chunk.step()
             counted = ScanPart.FromString(chunk.reader.serialised()).count

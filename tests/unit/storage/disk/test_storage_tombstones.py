@@ -23,7 +23,8 @@ from flotta_storage.core.writes import write_payload
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.merge import merge_source
 from flotta_storage.reads.row_reads import next_expiries_ms
-from flotta_storage.scans.scan_cursor import Cursor, end_of
+
+from tests.harness.storage.native_reader import ranges_in, read_part
 
 pytestmark = pytest.mark.slow
 
@@ -81,13 +82,11 @@ class Shard:
     def scan(self, **what: Any) -> int:
         """How many rows a client's scan finds."""
         scan = ScanRange(rows_max=ROWS, bytes_max=1 << 20, **what)
-        view, state = self.machine.freeze_below(end_of(scan)), read_state(self.machine.view())
-        assert state is not None
-        cursor = Cursor(view, state, scan, self.machine.group_time_ms())
-        while not cursor.ended:
-            cursor.step()
+        _, high = ranges_in(scan).outer_bounds()
+        view = self.machine.freeze_below(high)
+        part = read_part(view, read_state(self.machine.view()), scan, self.machine.group_time_ms())
         view.close()
-        return cursor.part.count
+        return part.count
 
     def passed(self, work: Callable[[], Any]) -> int:
         before = self.engine.scan_counts().passed

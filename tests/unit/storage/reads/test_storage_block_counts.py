@@ -164,7 +164,7 @@ def read_keys(monkeypatch):
         return lambda *arguments: (keys.append(row[0]) or row for row in stream(*arguments))
 
     for name in ("stream_span", "stream_rest"):
-        monkeypatch.setattr(chunks.NativeChunk, name, noting(getattr(chunks.NativeChunk, name)))
+        monkeypatch.setattr(chunks.Chunk, name, noting(getattr(chunks.Chunk, name)))
     return keys
 
 

@@ -16,7 +16,7 @@ from flotta_storage.core.shard_state import Stage
 from flotta_storage.core.writes import write_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.connection import FRAME_BYTES, JOINED_BYTES, Connection
-from flotta_storage.scans.scan_cursor import STEP_BYTES, STEP_ROWS
+from flotta_storage.scans.chunks import STEP_BYTES, STEP_ROWS
 from flotta_storage.scans.scan_requests import PASS_MS, RUNNING_MAX
 from flotta_storage.serving.fast_path_reads import FastPathReads
 

@@ -1,4 +1,4 @@
-"""Generated scans, queries and counts give the same from the native reader, from Python's cursors and from SQLite. The
+"""Generated scans, queries and counts give the same from the native reader, from a model in Python and from SQLite. The
 native reader runs both in a chunk of Python, and as a direct read.
 
 The shards are on RocksDB, have expired rows, open parts and copies of each other's keys, as during a split or merge.
@@ -28,7 +28,7 @@ from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.replicas.read_gate import open_view
 from flotta_storage.replicas.replica_table import ReplicaTable
 from flotta_storage.requests.budget import Budget
-from flotta_storage.scans import chunks, scan_cursor
+from flotta_storage.scans import chunks
 from flotta_storage.scans.scan_requests import ShardScanner
 from flotta_storage.serving.fast_path_reads import FastPathReads
 
@@ -244,7 +244,7 @@ def test_both_readers_agree_with_sqlite(tmp_path, monkeypatch, seed):
         direct = DirectReader(table)
         for _ in range(READS):
             table.write()
-            for module in (chunks, scan_cursor, python_reader):
+            for module in (chunks, python_reader):
                 monkeypatch.setattr(module, "STEP_ROWS", random.choice((1, 5, 128)))
             monkeypatch.setattr(chunks, "STEP_KEYS", random.choice((1, 30, 2_048)))
             monkeypatch.setattr(chunks, "BLOCK_KEYS", random.choice((1, 4, 256)))

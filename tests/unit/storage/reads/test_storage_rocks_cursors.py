@@ -12,7 +12,8 @@ from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import write_payload
-from flotta_storage.scans.scan_cursor import Cursor
+
+from tests.harness.storage.native_reader import read_part
 
 ROWS = 600
 
@@ -30,7 +31,7 @@ def engine(tmp_path):
 
 
 @pytest.mark.parametrize("is_small", [False, True])
-def test_cursor_reads_each_row_once(engine, is_small):
+def test_reader_reads_each_row_once(engine, is_small):
     rows = new_shard_rows("shard-0", "default", 0, 1)
     spaces = SmallEngine(engine) if is_small else engine
     machine = Machine.create(spaces, "s", new_registry(), members=Members((1,)), rows=rows)
@@ -39,10 +40,8 @@ def test_cursor_reads_each_row_once(engine, is_small):
         put_rows(machine, range(ROWS), value_bytes)
         before = engine.scan_counts().returned
         with closing(engine.freeze(space)) as view:
-            cursor = Cursor(view, read_state(machine.view()), ScanRange(rows_max=10_000, count_only=True), 1)
-            while not cursor.ended:
-                cursor.step()
-        assert cursor.part.count == ROWS
+            part = read_part(view, read_state(machine.view()), ScanRange(rows_max=10_000, count_only=True), 1)
+        assert part.count == ROWS
         assert ROWS <= engine.scan_counts().returned - before < 1.1 * ROWS, value_bytes
 
 

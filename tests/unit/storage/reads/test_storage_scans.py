@@ -11,17 +11,17 @@ from flotta_cluster.hashing import shard_index
 from flotta_consensus.api import StateCorrupt
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, READ_YOUR_WRITES, KeyValue, Status
+from flotta_replica.merged_keys import KeyRanges, merge_scans
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.shard_state import Stage, new_shard_state
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.scans import scan_cursor
-from flotta_storage.scans.chunks import NativeChunk
-from flotta_storage.scans.scan_cursor import STEP_ROWS, Cursor
+from flotta_storage.scans.chunks import STEP_ROWS, Chunk
 from flotta_storage.scans.scan_requests import RUNNING_MAX
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.harness.storage.native_reader import read_part
 from tests.unit.storage.handler_setup import Setup, get, put
 from tests.unit.storage.storage_support import DictView
 
@@ -32,27 +32,28 @@ KEYS = st.binary(min_size=1, max_size=3)
 BOUNDS = st.binary(max_size=3)
 
 
+class StreamedView(DictView):
+    def stream_ranges(self, ranges: KeyRanges) -> Any:
+        return merge_scans(self, ranges)
+
+
 def view_of(rows: dict[bytes, tuple[bytes, int]], count: int = 1) -> DictView:
     """Keys with their values and expiries, in the store of shard 0 of `count`."""
     stored = dict(new_shard_rows("shard-0", "default", 0, count))
     stored |= {b"d" + key: encode_row(7, 1, 2, expire_ms, value) for key, (value, expire_ms) in rows.items()}
-    return DictView(stored)
+    return StreamedView(stored)
 
 
-def piece(view: DictView, count: int = 1, stop_after: int = 0, **fields: Any) -> pb.ScanPart:
+def piece(
+    view: DictView, count: int = 1, stop_after: int = 0, step_rows: int = STEP_ROWS, **fields: Any
+) -> pb.ScanPart:
     """The whole piece, or what it is after so many steps."""
     state = new_shard_state("shard-0", "default", 0, count)
-    cursor = Cursor(view, state, pb.ScanRange(**{"rows_max": 1 << 16, "bytes_max": 1 << 20, **fields}), NOW_MS)
-    steps = 0
-    while not cursor.ended:
-        cursor.step()
-        steps += 1
-        if steps == stop_after:
-            cursor.stop()
-    return pb.ScanPart.FromString(cursor.serialised())
+    scan = pb.ScanRange(**{"rows_max": 1 << 16, "bytes_max": 1 << 20, **fields})
+    return read_part(view, state, scan, NOW_MS, steps_max=stop_after, step_rows=step_rows)
 
 
-def everything(view: DictView, count: int, bounds: dict[str, bytes], reverse: bool, **fields: Any) -> list[bytes]:
+def everything(view: DictView, count: int, bounds: dict[str, Any], reverse: bool, **fields: Any) -> list[bytes]:
     """The keys of all pieces, each beginning where the one before it says that the rest begins."""
     results: list[bytes] = []
     for _ in range(1_000):
@@ -79,19 +80,6 @@ def test_chunks_add_up_to_the_rows_of_the_model(
     bytes_max: int,
     step_rows: int,
 ) -> None:
-    with patch.object(scan_cursor, "STEP_ROWS", step_rows):
-        check_pieces(rows, start, end, reverse, count, rows_max, bytes_max)
-
-
-def check_pieces(
-    rows: dict[bytes, tuple[bytes, int]],
-    start: bytes,
-    end: bytes,
-    reverse: bool,
-    count: int,
-    rows_max: int,
-    bytes_max: int,
-) -> None:
     view = view_of(rows, count)
     expected = sorted(
         (
@@ -104,7 +92,7 @@ def check_pieces(
         ),
         reverse=reverse,
     )
-    bounds = {"start": start, "end": end}
+    bounds = {"start": start, "end": end, "step_rows": step_rows}
     assert everything(view, count, dict(bounds), reverse, rows_max=rows_max, bytes_max=1 << 20) == expected
     if bytes_max != 80:  # a value may be too large for that, which the caller has to see
         bytes_max = bytes_max and 200
@@ -169,7 +157,7 @@ def test_stopped_chunk_reports_where_to_resume(reverse: bool) -> None:
 def test_scan_makes_progress_through_expired_keys() -> None:
     rows = {b"%04d" % number: (b"v", NOW_MS) for number in range(3 * STEP_ROWS)}
     part = piece(view_of(rows), stop_after=1, rows_max=1)
-    assert (part.count, part.rest) == (0, b"0001\x00")
+    assert (part.count, part.rest) == (0, b"%04d\x00" % (STEP_ROWS - 1))
 
 
 @pytest.mark.parametrize("children", [2, 3])
@@ -180,7 +168,7 @@ def test_small_chunk_of_a_shard_that_has_just_split_takes_two_steps(children: in
 
 
 def test_large_rows_are_not_all_held_at_once() -> None:
-    class Counting(DictView):
+    class Counting(StreamedView):
         looked = 0
 
         def scan(self, *bounds: Any, **how: Any) -> Any:
@@ -239,14 +227,14 @@ def test_strong_scan_waits_for_a_barrier_and_reports_its_state() -> None:
 
 def test_corruption_and_faults_are_reported_and_other_scans_continue(monkeypatch: pytest.MonkeyPatch) -> None:
     setup, steps = filled(), iter([StateCorrupt("a bad block"), ValueError("ours")])
-    step = NativeChunk.step
+    step = Chunk.step
 
-    def failing(chunk: NativeChunk) -> float:
+    def failing(chunk: Chunk) -> float:
         if (error := next(steps, None)) is not None:
             raise error
         return step(chunk)
 
-    monkeypatch.setattr(NativeChunk, "step", failing)
+    monkeypatch.setattr(Chunk, "step", failing)
     results: list[pb.Reply] = []
     setup.handler.handle([scan(shard_id="shard-0") for _ in range(3)], setup.into(results))
     setup.passes.pop(0)()
@@ -310,13 +298,13 @@ def test_scan_takes_one_step_per_pass_and_interleaves_with_reads() -> None:
 
 
 def slow_steps(setup: Setup, step_ms: int) -> Any:
-    step = NativeChunk.step
+    step = Chunk.step
 
-    def timed_step(chunk: NativeChunk) -> float:
+    def timed_step(chunk: Chunk) -> float:
         setup.clock.advance(step_ms)
         return step(chunk)
 
-    return patch.object(NativeChunk, "step", timed_step)
+    return patch.object(Chunk, "step", timed_step)
 
 
 @pytest.mark.parametrize(
