@@ -35,7 +35,7 @@ from flotta_storage.queues.queue_rounds import ParkedTake, QueueRounds
 from flotta_storage.reads.turn_reads import Later
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
-from flotta_storage.requests.connection import STOPPING, Answer, Outbox, is_backlogged
+from flotta_storage.requests.connection import NOT_CHARGED, STOPPING, Answer, Outbox, is_backlogged
 from flotta_storage.requests.shard_access import OpenShard, ShardAccess
 from flotta_storage.views.view_requests import Timer
 
@@ -96,14 +96,14 @@ class Takes:
         batches: dict[tuple[Replica, int], list[ParkedTake]] = {}
         for request in requests:
             if isinstance(take := self._parse(request, answer), Refusal):
-                answer([replies.refused(request, take)], 0)
+                answer([replies.refused(request, take)], NOT_CHARGED)
             elif self._count < TAKES_MAX and (queue := self._queue_without_barrier(take)) is not None:
                 self._count += 1
                 queue.add(take)
             elif isinstance(admitted := self._admit(request), Reply):
-                answer([admitted], 0)
+                answer([admitted], NOT_CHARGED)
             elif self._count >= TAKES_MAX:
-                answer([replies.rate_limited(request)], 0)
+                answer([replies.rate_limited(request)], NOT_CHARGED)
             else:
                 self._count += 1
                 batches.setdefault((admitted.replica, self._shards.deadlines.bucket(request)), []).append(take)
@@ -206,7 +206,7 @@ class Takes:
             # A retry gets the jobs.
             self._outbox.put(take.answer, replies.rate_limited(take.request), 0)
         else:
-            take.answer([reply], 0)
+            take.answer([reply], NOT_CHARGED)
         self._schedule()
 
     def _wake(self, queue: QueueRounds) -> None:

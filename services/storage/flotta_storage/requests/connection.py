@@ -25,7 +25,9 @@ JOINED_BYTES: Final = 128 << 10  # joining larger frames would cost more in copi
 STOPPING: Final = "the storage node is stopping"
 
 Answer = Callable[[list[Reply], int], None]
-"""Takes replies, and gives back the bytes that their requests took of the budget. 0: they took none."""
+"""Takes replies, and gives back the bytes that their requests took of the budget."""
+NOT_CHARGED: Final = 0
+"""The bytes of an `Answer` to requests that took nothing of the budget."""
 Resubmit = Callable[[Sequence[Operation], Answer], None]
 """Routes requests again after they have waited."""
 

@@ -29,9 +29,11 @@ class ClientView:
         return self.shard.replica
 
     def take(self) -> None:
+        assert self.readers or not self.is_closing, "a closed view was taken"
         self.readers += 1
 
     def give_back(self) -> None:
+        assert self.readers > 0, "a view was given back more often than it was taken"
         self.readers -= 1
         self._close_if_unread()
 

@@ -36,7 +36,7 @@ from flotta_storage.replicas.read_gate import ANY_EPOCH, ShardView, meets_barrie
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import scan_bytes
-from flotta_storage.requests.connection import Answer, Connection
+from flotta_storage.requests.connection import NOT_CHARGED, Answer, Connection
 from flotta_storage.requests.guarantees import STRONG, Demand, ReadConsistency
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
@@ -115,7 +115,7 @@ class ShardScanner:
         barriers that began after the requests had arrived."""
         for request in requests:
             if isinstance(epochs := self._admit(request), Reply):
-                answer([epochs], 0)
+                answer([epochs], NOT_CHARGED)
                 continue
             scan = self._new_scan(request, epochs, answer, scan_bytes(request))
             behind = self._needing_barriers(scan, read_indexes)

@@ -46,7 +46,7 @@ from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.replicas.stamps import FrameStamps
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
-from flotta_storage.requests.connection import Answer, FrameObserver
+from flotta_storage.requests.connection import NOT_CHARGED, Answer, FrameObserver
 from flotta_storage.requests.locked_requests import LockedRequests
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
@@ -117,7 +117,7 @@ class RequestHandler:
     ) -> None:
         shards = self._shards
         if self._serving is None:
-            answer([replies.unavailable(request, NOT_SERVING) for request in requests], 0)
+            answer([replies.unavailable(request, NOT_SERVING) for request in requests], NOT_CHARGED)
             return
         serving = self._serving
         if self._lanes is not None:
@@ -127,13 +127,13 @@ class RequestHandler:
         by_part: dict[str, list[Operation]] = {}
         for request in self.pauses.divert(requests, answer):
             if shards.stalled and (refusal := shards.refuse_if_stalled(request)) is not None:
-                answer([refusal], 0)
+                answer([refusal], NOT_CHARGED)
             elif request.kind in _ABOUT_KEYS:
                 by_shard.setdefault(request.shard_id, []).append(request)
             elif (kind := KINDS.get(request.kind)) is not None:
                 by_part.setdefault(kind.part, []).append(request)
             else:
-                answer([replies.unknown_kind(request)], 0)
+                answer([replies.unknown_kind(request)], NOT_CHARGED)
         read_indexes = _read_indexes(barriers) if barriers else {}
         lanes = self._lanes if link else None
         if scans := by_part.pop(SCANS, None):

@@ -20,28 +20,27 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Sequence
-from functools import partial
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from flotta_cluster.requests.request_limits import SNAPSHOT_KEYS_MAX, WRITE_PAUSE_MS_MAX
 from flotta_consensus.api import Committed, Outcome
-from flotta_proto.flotta.storage_pb2 import CLOSE_VIEW, CONFIRM_VIEW, OPEN_VIEW, Operation, Reply, ViewOpened
+from flotta_proto.flotta.storage_pb2 import CLOSE_VIEW, CONFIRM_VIEW, OPEN_VIEW, Operation, Reply
 
 from flotta_storage.core.limits import Refusal
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.replicas.read_gate import open_view
-from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.replicas.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES, scan_bytes
-from flotta_storage.requests.connection import Answer, is_disconnected
+from flotta_storage.requests.connection import NOT_CHARGED, Answer, is_disconnected
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.client_view import ClientView
 from flotta_storage.scans.scan_checks import check_scan
 from flotta_storage.scans.scan_requests import ShardScanner
 from flotta_storage.views.held_snapshots import held_snapshots_advice
 from flotta_storage.views.view_leases import AGE_MS, GATEWAY_AGE_MS, GATEWAYS, IDLE_MS, LeasedView, ViewLeases
+from flotta_storage.views.view_opening import Opening, OpeningStage
 from flotta_storage.views.write_pauses import WritePauses
 from flotta_storage.waiting.waiters import Blocked
 
@@ -59,17 +58,8 @@ class Timer(Protocol):
     def __call__(self, delay_s: float, callback: Callable[[], None], /) -> object: ...
 
 
-class _Opening(NamedTuple):
-    """A view that is being opened."""
-
-    request: Operation
-    replica: Replica
-    answer: Answer
-    leases: list[int]  # one for each owner; 0: it has too many
-
-
 class Views:
-    """The handler of requests that open, read and close clients' views. `later` calls a function after some seconds."""
+    """The handler of requests that open, read and close clients' views."""
 
     def __init__(self, shards: ShardAccess, scans: ShardScanner, pauses: WritePauses, later: Timer) -> None:
         self._shards = shards
@@ -93,7 +83,7 @@ class Views:
             elif request.kind == CLOSE_VIEW:
                 for lease in (request.view, *request.more_views):
                     self._close_view(lease)
-                answer([replies.done(request)], 0)
+                answer([replies.done(request)], NOT_CHARGED)
             else:
                 self._read(request, answer)
 
@@ -112,11 +102,11 @@ class Views:
         if len(request.keys) > SNAPSHOT_KEYS_MAX:
             refusal = Refusal("keys", f"keys has {len(request.keys)} entries; the limit is {SNAPSHOT_KEYS_MAX}")
         if refusal is not None:
-            answer([replies.refused(request, refusal)], 0)
+            answer([replies.refused(request, refusal)], NOT_CHARGED)
         elif leased is None:
-            answer([replies.refused(request, Refusal("view", GONE, unmet=True))], 0)
+            answer([replies.refused(request, Refusal("view", GONE, unmet=True))], NOT_CHARGED)
         elif not self._shards.budget.take_of_half(size):
-            answer([replies.rate_limited(request)], 0)
+            answer([replies.rate_limited(request)], NOT_CHARGED)
         else:
             leased.read_ms[request.view] = self._groups.now_ms()
             leased.view.take()
@@ -131,96 +121,108 @@ class Views:
     def _open_view(self, request: Operation, answer: Answer) -> None:
         admitted = self._shards.admit(request, has_key=False)
         if isinstance(admitted, Reply):
-            answer([admitted], 0)
+            answer([admitted], NOT_CHARGED)
         elif request.pause_ms and (admitted.gate.rule.is_copying or admitted.gate.rule.is_kept):
             text = "a mirror, a kept table, or a table that is being restored, has no strict snapshots"
-            answer([replies.refused(request, Refusal("table", text, unmet=True))], 0)
+            answer([replies.refused(request, Refusal("table", text, unmet=True))], NOT_CHARGED)
         elif not self._shards.budget.take(OVERHEAD_BYTES):
-            answer([replies.rate_limited(request)], 0)
+            answer([replies.rate_limited(request)], NOT_CHARGED)
         else:
-            leases = [self._leases.reserve(owner) for owner in request.view_owners or [GATEWAYS]]
-            request.view = next(filter(None, leases), 0)
-            request.cut &= request.cut_spans_tables or admitted.state.shard_count > 1  # a single view is always whole
-            if request.view:
-                self._begin(_Opening(request, admitted.replica, answer, leases))
+            opening = Opening(
+                request=request,
+                replica=admitted.replica,
+                answer=answer,
+                leases=[self._leases.reserve(owner) for owner in request.view_owners or [GATEWAYS]],
+                # A single view is always whole.
+                is_cut=request.cut and (request.cut_spans_tables or admitted.state.shard_count > 1),
+                pause_ms=min(request.pause_ms, WRITE_PAUSE_MS_MAX),
+            )
+            if opening.view:
+                self._hold_writers(opening)
+                self._log(opening)
             elif request.view_owners:  # a refusal would make the gateway retry, while other clients wait behind these
-                opened = _describe(request, admitted.state, leases)
-                answer([replies.done(request, opened.SerializeToString())], OVERHEAD_BYTES)
+                self._refuse(opening, replies.done(request, opening.describe(admitted.state).SerializeToString()))
             else:
-                answer([replies.rate_limited(request)], OVERHEAD_BYTES)
+                self._refuse(opening, replies.rate_limited(request))
 
-    def _begin(self, opening: _Opening) -> None:
+    def _hold_writers(self, opening: Opening) -> None:
         request = opening.request
-        if request.pause_ms:
-            request.pause_ms = min(request.pause_ms, WRITE_PAUSE_MS_MAX)
-            self._pauses.begin(opening.replica, request.view, request.pause_ms)
-        if request.cut:
+        if opening.is_strict:
+            self._pauses.begin(opening.replica, opening.view, opening.pause_ms)
+        if opening.is_cut:
             waited_ms = request.waited_ms if request.HasField("waited_ms") else None
-            self._shards.replicas.hold(opening.replica, request.view, self._groups.now_ms(), waited_ms)
-        self._move_time(opening)
+            self._shards.replicas.hold(opening.replica, opening.view, self._groups.now_ms(), waited_ms)
 
-    def _move_time(self, opening: _Opening) -> None:
+    def _log(self, opening: Opening) -> None:
+        opening.move(OpeningStage.LOGGING)
         replica = opening.replica
         stamp_ms = upkeep_stamp_ms(self._shards.stamps.of, replica)
-        done = partial(self._time_moved, opening, stamp_ms)
+
+        def done(outcomes: list[Outcome]) -> None:
+            (outcome,) = outcomes
+            if not isinstance(outcome, Committed):
+                self._refuse(opening, replies.without_result(opening.request, outcome, self._shards.hints))
+            elif stamp_ms == NO_STAMP and replica.machine.group_time_ms():
+                self._log(opening)  # the shard's first write came before the entry
+            else:
+                self._settle(opening)
+
         payload = expire_payload(stamp_ms, 0)
         self._groups.propose_many_with(replica.group, [payload], done, self._shards.deadlines.of(opening.request))
 
-    def _time_moved(self, opening: _Opening, stamp_ms: int, outcomes: list[Outcome]) -> None:
-        request = opening.request
+    def _settle(self, opening: Opening) -> None:
+        opening.move(OpeningStage.SETTLING)
         replica = opening.replica
-        (outcome,) = outcomes
-        if isinstance(outcome, Committed) and stamp_ms == NO_STAMP and replica.machine.group_time_ms():
-            self._move_time(opening)  # the shard's first write came before the entry
-            return
-        if isinstance(outcome, Committed) and request.pause_ms:
-            until_ms = self._groups.now_ms() + (0 if replica.holds.is_stuck else request.pause_ms // 4)
-            self._shards.parking.until_settled(replica, until_ms, lambda _: self._freeze_strict(opening))
-        elif isinstance(outcome, Committed):
-            done = partial(self._freeze, opening)
-            self._shards.parking.until_settled(replica, self._shards.wait_until_ms(request), done)
+        if opening.is_strict:
+            until_ms = self._groups.now_ms() + (0 if replica.holds.is_stuck else opening.pause_ms // 4)
         else:
-            self._refuse(opening, replies.without_result(request, outcome, self._shards.hints))
+            until_ms = self._shards.wait_until_ms(opening.request)
 
-    def _refuse(self, opening: _Opening, reply: Reply) -> None:
-        for lease in filter(None, opening.leases):
-            self._leases.release(lease)
-        opening.replica.holds.end(opening.request.view)
-        opening.answer([reply], OVERHEAD_BYTES)
+        def done(blocked: Blocked | None) -> None:
+            if opening.is_strict:  # it keeps the locks of the parts that are still open
+                blocked = None if self._shards.replicas.of_group(replica.group) is replica else Blocked()
+            if blocked is None:
+                self._freeze(opening)
+            else:
+                self._refuse(opening, self._shards.locked(opening.request, replica, blocked))
 
-    def _freeze_strict(self, opening: _Opening) -> None:
-        is_here = self._shards.replicas.of_group(opening.replica.group) is opening.replica
-        self._freeze(opening, None if is_here else Blocked())
+        self._shards.parking.until_settled(replica, until_ms, done)
 
-    def _freeze(self, opening: _Opening, blocked: Blocked | None) -> None:
+    def _freeze(self, opening: Opening) -> None:
         request = opening.request
         replica = opening.replica
-        if blocked is not None:
-            self._refuse(opening, self._shards.locked(request, replica, blocked))
-            return
-        shard = open_view(replica, request.epoch, passes_locks=not request.pause_ms)
+        shard = open_view(replica, request.epoch, passes_locks=not opening.is_strict)
         if self._closed or shard is None or is_disconnected(opening.answer):
             self._refuse(opening, replies.moved(request, self._shards.hints))
             return
+        opening.move(OpeningStage.OPEN)
         now_ms = self._groups.now_ms()
-        opened = _describe(request, shard.state, opening.leases)
+        opened = opening.describe(shard.state)
         opened.revision = shard.revision
-        opened.is_held = request.cut or request.pause_ms > 0
+        opened.is_held = opening.is_cut or opening.is_strict
         opened.has_locks = shard.checks_locks
         frozen = replica.machine.freeze()
-        view = ClientView(frozen, shard.with_rows(frozen), is_strict=request.pause_ms > 0)
+        view = ClientView(frozen, shard.with_rows(frozen), is_strict=opening.is_strict)
         age_ms_max = AGE_MS if request.view_owners else GATEWAY_AGE_MS
         leased = LeasedView(view, now_ms, confirm_by_ms=None, age_ms_max=age_ms_max)
         if opened.is_held:
             leased.confirm_by_ms = now_ms + (2 * WRITE_PAUSE_MS_MAX if view.is_strict else CONFIRM_MS)
-        self._leases.grant(filter(None, opening.leases), leased)
+        self._leases.grant(opening.granted, leased)
         self._schedule()
         opening.answer([replies.done(request, opened.SerializeToString(), revision=opened.revision)], OVERHEAD_BYTES)
+
+    def _refuse(self, opening: Opening, reply: Reply) -> None:
+        opening.move(OpeningStage.REFUSED)
+        for lease in opening.granted:
+            self._leases.release(lease)
+        if opening.view:
+            opening.replica.holds.end(opening.view)
+        opening.answer([reply], OVERHEAD_BYTES)
 
     def _confirm(self, request: Operation, answer: Answer) -> None:
         leased = self._leased_view(request)
         if leased is None:
-            answer([replies.refused(request, Refusal("view", GONE, unmet=True))], 0)
+            answer([replies.refused(request, Refusal("view", GONE, unmet=True))], NOT_CHARGED)
             return
         view = leased.view
 
@@ -231,13 +233,14 @@ class Views:
             if is_same and view.is_strict and self._is_unchanged(view):
                 leased.confirm_by_ms = None
                 time_ms = view.replica.machine.group_time_ms()
-                answer([replies.done(request, time_ms.to_bytes(8) if time_ms > view.shard.group_ms else b"")], 0)
+                later_time = time_ms.to_bytes(8) if time_ms > view.shard.group_ms else b""
+                answer([replies.done(request, later_time)], NOT_CHARGED)
             elif is_same and not view.is_strict and not ledger.parts and ledger.last_revision <= view.shard.revision:
                 leased.confirm_by_ms = None
-                answer([replies.done(request)], 0)
+                answer([replies.done(request)], NOT_CHARGED)
             else:
                 text = f"{request.shard_id} has changed since its view, or cannot reach a quorum"
-                answer([replies.refused(request, Refusal("view", text, unmet=True))], 0)
+                answer([replies.refused(request, Refusal("view", text, unmet=True))], NOT_CHARGED)
 
         self._shards.after_barrier(request, view.replica, done)
 
@@ -264,10 +267,3 @@ class Views:
         for lease in self._leases.expired(self._groups.now_ms()):
             self._close_view(lease)
         self._schedule()
-
-
-def _describe(request: Operation, state: ShardState, leases: list[int]) -> ViewOpened:
-    opened = ViewOpened(view=request.view, shard_index=state.shard_index, shard_count=state.shard_count)
-    if request.view_owners:
-        opened.leases.extend(leases)
-    return opened

@@ -18,7 +18,7 @@ from flotta_storage.replicas.holds import WritePause
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
-from flotta_storage.requests.connection import Answer, Resubmit
+from flotta_storage.requests.connection import NOT_CHARGED, Answer, Resubmit
 from flotta_storage.requests.shard_access import ShardAccess
 
 _DELAYED: Final = (PUT, DELETE, TXN, CLEAR)  # functions wait after they have run
@@ -54,7 +54,7 @@ class WritePauses:
             deadline_ms = shards.groups.now_ms() + shards.deadlines.of(request)
             self._delayed[replica].append((request, answer, size, deadline_ms))
         else:
-            answer([replies.rate_limited(request)], 0)
+            answer([replies.rate_limited(request)], NOT_CHARGED)
         return True
 
     def _end_after(self, delay_ms: int, replica: Replica, view: int) -> None:

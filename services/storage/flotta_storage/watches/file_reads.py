@@ -19,7 +19,7 @@ from flotta_storage.core.shard_state import ShardState
 from flotta_storage.history.files import ReplicaFiles
 from flotta_storage.history.segments import SegmentPart
 from flotta_storage.requests import replies
-from flotta_storage.requests.connection import Answer
+from flotta_storage.requests.connection import NOT_CHARGED, Answer
 from flotta_storage.watches.change_messages import BYTES_MAX, changes_after
 
 QUEUED_MAX: Final = 10_000
@@ -73,7 +73,7 @@ class FileReads:
         else:
             must_wait = any(queued.request.changes.strong for queued in self.queue)
         if must_wait and len(self.queue) >= QUEUED_MAX:
-            poll.answer([replies.rate_limited(poll.request)], 0)
+            poll.answer([replies.rate_limited(poll.request)], NOT_CHARGED)
         elif must_wait:
             self.queue[poll] = None
             self._read_next()
@@ -81,7 +81,7 @@ class FileReads:
 
     def fail(self, poll: Poll, reason: str) -> None:
         del self.queue[poll]
-        poll.answer([replies.unavailable(poll.request, reason)], 0)
+        poll.answer([replies.unavailable(poll.request, reason)], NOT_CHARGED)
 
     def _read_next(self) -> None:
         while self.queue and not self._is_reading:

@@ -49,7 +49,7 @@ from flotta_storage.mirrors.term_requests import may_name_term, new_term_id
 from flotta_storage.reads.turn_reads import Later
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
-from flotta_storage.requests.connection import STOPPING, Answer
+from flotta_storage.requests.connection import NOT_CHARGED, STOPPING, Answer
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.views.view_requests import Timer
 from flotta_storage.waiting.waiters import Blocked
@@ -143,7 +143,7 @@ class ShardWatches:
 
     def _start(self, poll: Poll) -> None:
         if self._is_closed:
-            poll.answer([replies.unavailable(poll.request, STOPPING)], 0)
+            poll.answer([replies.unavailable(poll.request, STOPPING)], NOT_CHARGED)
         elif poll.request.changes.HasField("after"):
             self._begin(poll)
         else:
@@ -152,18 +152,18 @@ class ShardWatches:
     def _reply_with_revision(self, request: Operation, answer: Answer) -> None:
         admitted = self._shards.admit(request, has_key=False)
         if isinstance(admitted, Reply):
-            answer([admitted], 0)
+            answer([admitted], NOT_CHARGED)
             return
 
         def reply(blocked: Blocked | None) -> None:
             replica, state = self._shard_of(request)
             if replica is None or state is None:
-                answer([replies.moved(request, self._shards.hints)], 0)
+                answer([replies.moved(request, self._shards.hints)], NOT_CHARGED)
             elif blocked is not None:
-                answer([self._shards.locked(request, replica, blocked)], 0)
+                answer([self._shards.locked(request, replica, blocked)], NOT_CHARGED)
             else:
                 last = ShardChanges(cross_shard_revision=replica.ledger().last_revision).SerializeToString()
-                answer([_done(request, state, replica.applied_revision(), changes=last)], 0)
+                answer([_done(request, state, replica.applied_revision(), changes=last)], NOT_CHARGED)
 
         # The revision covers all acknowledged writes, and a part that is open may belong to one.
         settle = partial(
@@ -176,11 +176,11 @@ class ShardWatches:
         answer = poll.answer
         replica, state = self._shard_of(request)
         if replica is None or state is None:
-            answer([self._without_shard(poll)], 0)
+            answer([self._without_shard(poll)], NOT_CHARGED)
         elif self._count >= WAITING_MAX or self._shards.budget.full:
-            answer([replies.rate_limited(request)], 0)
+            answer([replies.rate_limited(request)], NOT_CHARGED)
         elif request.changes.strong and (refusal := self._unless_leader(request, replica)):
-            answer([refusal], 0)
+            answer([refusal], NOT_CHARGED)
         else:
             if request.changes.strong or replica.machine.kept_row(NAMED_TERMS_KEY):  # an archive or a mirror
                 self._advises_until_ms = self._groups.now_ms() + ADVICE_MS
@@ -193,7 +193,7 @@ class ShardWatches:
             if has_answer and not request.changes.strong:
                 self._answer_or_wait(replica.group, poll)
             elif role is None or not role.leader:
-                answer([replies.not_leader(request, self._shards.hints, role)], 0)
+                answer([replies.not_leader(request, self._shards.hints, role)], NOT_CHARGED)
             else:  # unless it is strong: this replica may be behind, or the revision does not exist
                 self._after_barrier(replica, request, answer, partial(self._name_term, replica, poll))
 
@@ -227,7 +227,7 @@ class ShardWatches:
             if isinstance(outcome, ReadReady):
                 then()
             else:
-                answer([replies.without_result(request, outcome, self._shards.hints)], 0)
+                answer([replies.without_result(request, outcome, self._shards.hints)], NOT_CHARGED)
 
         timeout_ms = self._shards.deadlines.of(request)
         role = self._groups.role(replica.group)
@@ -250,7 +250,7 @@ class ShardWatches:
         if reply is None and self._is_closed:
             reply = replies.unavailable(poll.request, STOPPING)
         if reply is not None:
-            poll.answer([reply], 0)
+            poll.answer([reply], NOT_CHARGED)
             return
         self._waiting.setdefault(group, []).append(poll)
         self._count += 1
@@ -413,7 +413,7 @@ class ShardWatches:
             if reply is None:
                 left.append(poll)
             else:
-                poll.answer([reply], 0)
+                poll.answer([reply], NOT_CHARGED)
         self._count -= len(waiting) - len(left)
         if left:
             self._waiting[group] = left
