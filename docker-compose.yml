@@ -2,7 +2,7 @@
 # published on loopback only. Valid for Compose v2 and for docker-compose 1.29.
 #
 # From the environment or .env: KVDB_INTERNAL_GRPC_TOKEN and KVDB_ADMIN_SECURITY_API_KEY (made by the `secrets`
-# service when unset), FLOTTA_INTERNAL_TOKEN_ALSO, FLOTTA_TRANSPORT, FLOTTA_STORAGE_MEMORY_BYTES (80MiB), GATEWAY_PORT,
+# service when unset), FLOTTA_INTERNAL_TOKEN_ALSO, FLOTTA_STORAGE_MEMORY_BYTES (80MiB), GATEWAY_PORT,
 # ADMIN_PORT, REGATTA_PORT, NUM_SHARDS, RF, FLOTTA_IMAGE, BASE_IMAGE, BUILD_IMAGE, WHEELS.
 
 x-image: &image
@@ -34,7 +34,6 @@ x-environment: &environment
   KVDB_INTERNAL_GRPC_TOKEN: ${KVDB_INTERNAL_GRPC_TOKEN:-}
   FLOTTA_INTERNAL_TOKEN_FILE: /run/flotta/internal-grpc-token
   FLOTTA_INTERNAL_TOKEN_ALSO: ${FLOTTA_INTERNAL_TOKEN_ALSO:-}
-  FLOTTA_TRANSPORT: ${FLOTTA_TRANSPORT:-native}
   # No TLS and no tokens, so ports are published on loopback only.
   FLOTTA_ALLOW_PLAINTEXT: "true"
   FLOTTA_ALLOW_ANONYMOUS: "true"

@@ -82,7 +82,6 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2.5, help="how long each workload runs")
     parser.add_argument("--calls", type=int, default=0, help="calls of each workload, instead of --seconds")
-    parser.add_argument("--transport", default="", help="transport of the gateway: native or grpcio; default: its own")
     parser.add_argument("--kills", type=int, default=10, help="part failover: how many nodes to kill")
     parser.add_argument("--backlog", type=int, default=1_000_000, help="part queue: the waiting jobs")
     parser.add_argument("--coordinators", type=int, default=3)

@@ -1,8 +1,4 @@
-"""Options and settings that all tests share.
-
-`--transport native|grpcio` selects the transport, both for tests that run on both and for all others that start
-services. By default the former run on both, and the latter use the services' default.
-"""
+"""Options and settings that all tests share."""
 
 import gc
 import os
@@ -37,10 +33,6 @@ MEMORY_BYTES_MIN = 4 << 30
 pytest.register_assert_rewrite("tests.unit", "tests.integration", "tests.e2e")
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--transport", choices=["native", "grpcio", "both"], default="both", help="for gRPC")
-
-
 def pytest_configure(config: pytest.Config) -> None:
     configure()  # logs go where those of the services go, whichever test comes first
     from tests.harness.cluster import process_cluster
@@ -52,9 +44,6 @@ def pytest_configure(config: pytest.Config) -> None:
         process_cluster.PROCESS_POOL.share()
     if config.getoption("markexpr") in ("fast", "full", "not system"):
         _keep_files_in_memory()
-    chosen = config.getoption("--transport")
-    if chosen in ("native", "grpcio"):
-        os.environ["FLOTTA_TRANSPORT"] = chosen
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -79,11 +68,6 @@ def _keep_files_in_memory() -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    chosen = config.getoption("--transport")
-    left_out = {item for item in items if not _is_asked_for(item, chosen)}
-    if left_out:
-        config.hook.pytest_deselected(items=list(left_out))
-        items[:] = [item for item in items if item not in left_out]
     if hasattr(config, "workerinput"):
         start_long_groups_first(items)
 
@@ -104,15 +88,6 @@ def pytest_collection() -> Generator[None, object, object]:
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
     return WorkerScheduling(config, log)
-
-
-def _is_asked_for(item: pytest.Item, chosen: str) -> bool:
-    return chosen == "both" or _transport_of(item) in (None, chosen)
-
-
-def _transport_of(item: pytest.Item) -> object:
-    callspec = getattr(item, "callspec", None)
-    return None if callspec is None else callspec.params.get("transport")
 
 
 @pytest.fixture

@@ -45,10 +45,10 @@ class WithClient(Programs):
 
 
 @contextlib.contextmanager
-def in_use(folder: Path, transport: str, *, shards: int, module: str) -> Iterator[tuple[Flotta, dict[str, Programs]]]:
+def in_use(folder: Path, *, shards: int, module: str) -> Iterator[tuple[Flotta, dict[str, Programs]]]:
     """Flotta's cluster, and each service with its client program, by name. All are paused."""
     with contextlib.ExitStack() as stack:
-        cluster = stack.enter_context(flotta(folder / "cluster", shards=shards, transport=transport))
+        cluster = stack.enter_context(flotta(folder / "cluster", shards=shards))
         services = [
             cluster,
             stack.enter_context(etcd(folder / "members")),

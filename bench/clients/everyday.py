@@ -51,7 +51,7 @@ ROWS = [
 def run(given: Namespace, folder: Path) -> Result:
     rounds, calls = (1, SMOKE_CALLS) if given.smoke else (given.rounds, given.calls)
     with contextlib.ExitStack() as stack:
-        options = {"coordinators": given.coordinators, "transport": given.transport}
+        options = {"coordinators": given.coordinators}
         clients = []
         for name, checkout in checkouts(given).items():
             cluster = stack.enter_context(flotta(folder / name, shards=1, checkout=checkout, **options))

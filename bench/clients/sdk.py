@@ -109,7 +109,7 @@ def run(given: Namespace, folder: Path) -> Result:
     rounds, calls = (1, 64) if given.smoke else (given.rounds, given.calls)
     plan = Plan(rounds, given.seconds, calls)
     with contextlib.ExitStack() as stack:
-        cluster, used = stack.enter_context(in_use(folder, given.transport, shards=SHARDS, module=PROGRAMS))
+        cluster, used = stack.enter_context(in_use(folder, shards=SHARDS, module=PROGRAMS))
         cells: dict[str, tuple[Target, Sequence[Cell]]] = {
             name: (one, [*PUTS.values(), *GETS.values()]) for name, one in used.items()
         }

@@ -32,7 +32,7 @@ SETTLE_S = 70  # a minute after the first round has written its rows
 def run(given: Namespace, folder: Path) -> Result:
     rounds, calls = (1, everyday.SMOKE_CALLS) if given.smoke else (given.rounds, given.calls)
     bench = Bench(folder, Plan(rounds, given.seconds, calls), {"program": by_program})
-    options = {"coordinators": given.coordinators, "transport": given.transport}
+    options = {"coordinators": given.coordinators}
     with contextlib.ExitStack() as stack:
 
         def program(name: str, service: Target, module: str) -> Programs:

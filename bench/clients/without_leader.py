@@ -42,7 +42,7 @@ FACT = "rate beside a shard without a leader ÷ before"
 def measured(given: Namespace, folder: Path, module: str) -> tuple[Spread, Table]:
     """The rate of the other tasks during the failure divided by the rate before, and a table of both."""
     rounds, seconds = (1, 0.5) if given.smoke else (max(given.rounds, ROUNDS_MIN), max(given.seconds, SECONDS_MIN))
-    options = {"shards": SHARDS, "coordinators": given.coordinators, "transport": given.transport}
+    options = {"shards": SHARDS, "coordinators": given.coordinators}
     with flotta(folder / "spread", **options, variables={"RF": "1"}) as cluster:
         place(cluster)
         with running(WithClient(folder / "spread-client", cluster, module)) as program:

@@ -29,7 +29,7 @@ HEADER = ["", "count", "p50 s", "p90 s", "p99 s", "max s"]
 
 def run(given: Namespace, folder: Path) -> Result:
     kills = 1 if given.smoke else given.kills
-    with flotta(folder / "failover", shards=SHARDS, transport=given.transport) as target:
+    with flotta(folder / "failover", shards=SHARDS) as target:
         gaps = asyncio.run(_kill_and_watch(target, kills))
     worst = sorted(max(gap) for gap in gaps)
     single = sorted(value for gap in gaps for value in gap)

@@ -104,7 +104,7 @@ def run(given: Namespace, folder: Path) -> Result:
 @contextlib.contextmanager
 def _cluster(folder: Path, checkout: Path | None, certificates: Certificates, given: Namespace) -> Iterator[Database]:
     """It has the name of its folder."""
-    options = {"coordinators": given.coordinators, "transport": given.transport, "checkout": checkout}
+    options = {"coordinators": given.coordinators, "checkout": checkout}
     with flotta(folder, shards=1, variables=certificates.flotta_variables(), **options) as cluster:
         cluster.name = folder.name
         token = cluster.add_credential("conduit", "admin")

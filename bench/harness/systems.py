@@ -212,11 +212,10 @@ def flotta(
     coordinators: int = 3,
     shards: int = 8,
     gateways: int = 1,
-    transport: str = "",
     variables: Mapping[str, str] | None = None,
     checkout: Path | None = None,
 ) -> Iterator[Flotta]:
-    """A cluster with shards. `transport`: the gateway's setting. `checkout`: another one, whose servers run."""
+    """A cluster with shards. `checkout`: another one, whose servers run."""
     folder.mkdir(parents=True, exist_ok=True)
     base = free_base_port()
     environment = {
@@ -233,7 +232,6 @@ def flotta(
         "REGATTA_PORT": "0",  # off, since several clusters may run at once
         "DATA_DIR": str(folder / "data"),
         "LOG_DIR": str(folder / "logs"),
-        **({"FLOTTA_GATEWAY_TRANSPORT": transport} if transport else {}),
         **(variables or {}),
     }
     target = Flotta(folder, base, gateways, environment, checkout)

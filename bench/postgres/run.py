@@ -77,7 +77,7 @@ class ServiceWithClient(WithClient):
 
 def run(given: Namespace, folder: Path) -> Result:
     plan = Plan(given.rounds, given.seconds, SMOKE_CALLS if given.smoke else given.calls)
-    options = {"nodes": COPIES, "coordinators": given.coordinators, "transport": given.transport}
+    options = {"nodes": COPIES, "coordinators": given.coordinators}
     with contextlib.ExitStack() as stack:
         clients = []
         for name, checkout in checkouts(given).items():

@@ -49,7 +49,7 @@ Rounds = dict[str, list[Round]]
 def run(given: Namespace, folder: Path) -> Result:
     if given.smoke:
         given = Namespace(**{**vars(given), "seconds": 0.3, "backlog": 2_000})
-    with flotta(folder / "queue", shards=1, coordinators=given.coordinators, transport=given.transport) as target:
+    with flotta(folder / "queue", shards=1, coordinators=given.coordinators) as target:
         rounds, idle, backlogs = asyncio.run(_measure_sdk(target, given))
         rounds |= _measure_celery(target, given, folder)
     return result_of(rounds, idle, *backlogs)

@@ -113,7 +113,7 @@ def run(given: Namespace, folder: Path) -> Result:
     jobs = SMOKE_JOBS if given.smoke else JOBS
     tried = 1 if given.smoke else None
     with (
-        flotta(folder / "cluster", shards=1, coordinators=given.coordinators, transport=given.transport) as cluster,
+        flotta(folder / "cluster", shards=1, coordinators=given.coordinators) as cluster,
         Client(cluster.address, timeout_ms=60_000) as client,
         postgres(folder / "postgres", standbys=1) as server,
         procrastinate_queue(server.url) as their_queue,

@@ -218,10 +218,10 @@ def restart(target: Flotta, name: str) -> None:
     target.script("start")
 
 
-def soak(plan: Plan, transport: str, folder: Path) -> Result:
+def soak(plan: Plan, folder: Path) -> Result:
     numbers = list(range(plan.keys))
     random.Random(3).shuffle(numbers)
-    cluster = flotta(folder / "soak", coordinators=plan.coordinators, transport=transport)
+    cluster = flotta(folder / "soak", coordinators=plan.coordinators)
     with cluster as target, contextlib.ExitStack() as stack:
         writers = [
             stack.enter_context(LoadProcess(Writer, target.address, numbers[n::WRITERS], plan.ttl_s))
@@ -277,9 +277,9 @@ def _note(total: Tally, plan: Plan, queue_ms: tuple[float, float]) -> str:
     )
 
 
-def part(plan: Plan, transport: str) -> str:
+def part(plan: Plan) -> str:
     """The name of the record. Runs with expiring keys have one of their own."""
-    if not plan.judged or transport:
+    if not plan.judged:
         return QUICK
     return "soak-ttl" if plan.ttl_s else "soak"
 
@@ -288,7 +288,6 @@ def main(words: Sequence[str]) -> int:
     parser = command_parser(__name__, __doc__)
     parser.add_argument("--minutes", type=float, default=10, help="length of the run in whole minutes; at least 1")
     parser.add_argument("--ttl", type=float, default=0, help="TTL of the batches' keys in seconds; 0: none")
-    parser.add_argument("--transport", default="", help="transport of the gateway: native or grpcio; default: its own")
     parser.add_argument("--fill", type=int, default=KEYS, help="puts before the first minute")
     parser.add_argument("--smoke", action="store_true", help="only to see that all of it runs")
     parser.add_argument("--results", type=Path, default=RESULTS, help="directory of the records")
@@ -299,8 +298,8 @@ def main(words: Sequence[str]) -> int:
         else Plan(max(1, round(given.minutes)), given.ttl, fill=given.fill)
     )
     with tempfile.TemporaryDirectory(prefix="flotta-soak-") as folder:
-        result = soak(plan, given.transport, Path(folder))
-    result = save(replace(result, part=part(plan, given.transport)), given.results)
+        result = soak(plan, Path(folder))
+    result = save(replace(result, part=part(plan)), given.results)
     print(f"\n{result.text()}")
     for error in result.errors:
         print(f"error: {error}", file=sys.stderr)

@@ -56,7 +56,7 @@ def _flotta(system: str, given: Namespace, folder: Path) -> Iterator[Target]:
     options = {"nodes": given.nodes, "coordinators": given.coordinators, "shards": given.shards}
     archive = {"FLOTTA_ADMIN_BACKUP_DIR": str(folder / "backups"), "FLOTTA_ADMIN_ARCHIVE": "archive"}
     variables = archive if system == WITH_ARCHIVE else {}
-    with flotta(folder, **options, transport=given.transport, variables=variables) as target:
+    with flotta(folder, **options, variables=variables) as target:
         if system == WITH_TOKEN:
             target.require_tokens()
         yield target

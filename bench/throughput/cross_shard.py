@@ -47,7 +47,7 @@ class RoundResult(NamedTuple):
 
 def run(given: Namespace, folder: Path) -> Result:
     rounds, seconds = (1, 0.2) if given.smoke else (given.rounds, given.seconds)
-    cluster = flotta(folder / "cross", shards=2, gateways=2, coordinators=given.coordinators, transport=given.transport)
+    cluster = flotta(folder / "cross", shards=2, gateways=2, coordinators=given.coordinators)
     with cluster as target:
         found, blocked_s = asyncio.run(_measure(target, rounds, seconds))
 

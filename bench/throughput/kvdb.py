@@ -34,7 +34,7 @@ def _measure(given: Namespace, folder: Path, shards: int, cells: Sequence[Cell])
     if given.smoke:
         cells = [replace(cell, keys=SMOKE_KEYS) for cell in cells]
     with (
-        flotta(folder / f"flotta-{shards}", shards=shards, transport=given.transport) as ours,
+        flotta(folder / f"flotta-{shards}", shards=shards) as ours,
         etcd(folder / f"etcd-{shards}") as theirs,
     ):
         targets: list[Target] = [ours, theirs]

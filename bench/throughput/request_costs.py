@@ -94,7 +94,7 @@ class AsPrimatomic(Target):
 
 def run(given: Namespace, folder: Path) -> Result:
     rounds, calls = (1, SMOKE_CALLS) if given.smoke else (given.rounds, given.calls or int(CALLS_PER_S * given.seconds))
-    options = {"shards": 1, "coordinators": given.coordinators, "transport": given.transport}
+    options = {"shards": 1, "coordinators": given.coordinators}
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(
             flotta(folder / "open", **options, variables={"FLOTTA_GATEWAY_REGATTA_LISTEN": "127.0.0.1:0"})

@@ -38,7 +38,6 @@ ANONYMOUS = {"FLOTTA_ALLOW_ANONYMOUS": "true"}
 METRICS = {"FLOTTA_METRICS_TOKEN": "for-prometheus"}
 WAIT_S = 120
 PAUSE_S = 0.02
-SMART_PAUSE_S = 0.5
 
 
 class Services:
@@ -119,16 +118,6 @@ def write(url: str, stopping: threading.Event) -> int:
     return writes
 
 
-def read_directly(internal_token: str, stopping: threading.Event) -> int:
-    """Returns the number of reads by smart clients. Each is a new one, so that it needs the map."""
-    reads = 0
-    while not stopping.wait(SMART_PAUSE_S):
-        with Client.smart(COORDINATORS, internal_token=internal_token) as client:
-            client.get("counter-0")
-        reads += 1
-    return reads
-
-
 def is_map_open() -> bool:
     with grpc.insecure_channel(f"{ip_of(1)}:9001") as channel:
         try:
@@ -206,10 +195,8 @@ def main() -> None:
     old = given.other.resolve() / ".venv/bin"
     url = start_cluster(services, old, is_closed=is_closed)
     stopping = threading.Event()
-    os.environ |= PLAINTEXT  # for the smart clients
-    with ThreadPoolExecutor(2) as threads:
+    with ThreadPoolExecutor(1) as threads:
         load = threads.submit(write, url, stopping)
-        smart_load = threads.submit(read_directly, services.internal_token, stopping)
         try:
             if is_closed:  # first, because a revocation waits for a node that has only just stopped
                 services.operate(old, "credential revoke anonymous --cluster")
@@ -221,7 +208,7 @@ def main() -> None:
             raise
         finally:
             stopping.set()
-        print(f"{load.result()} writes and {smart_load.result()} reads by smart clients, and none has failed")
+        print(f"{load.result()} writes, and none has failed")
 
 
 if __name__ == "__main__":

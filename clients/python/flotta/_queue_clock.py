@@ -19,7 +19,7 @@ from flotta._sync.calls import Calls
 from flotta._sync.commits.transactions import commit
 from flotta._sync.connections import Connections
 from flotta._sync.queues.queue_calls import JOBS_PER_COMMIT, scan_rows
-from flotta.errors import InvalidArgumentError, NoTableError, UnavailableError
+from flotta.errors import NoTableError, UnavailableError
 from flotta.models import Entry
 
 _SCHEDULE_HASH = slice(18, JOB_ID_CHARS)  # the part of an id that all jobs of a schedule share
@@ -43,8 +43,6 @@ class QueueClock:
 
     def __init__(self, queue: Any) -> None:
         access = queue._calls.connections.gateway_access()
-        if access is None:
-            raise InvalidArgumentError(f"queue {queue.name!r} belongs to a smart client; queues need a gateway")
         self._calls = Calls(Connections.to_gateways(access), queue._calls.timeout_ms, WriteIds(), table=queue.table)
         self._keys = QueueKeys(queue.name)
 

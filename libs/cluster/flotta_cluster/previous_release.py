@@ -2,6 +2,9 @@
 
 A release runs beside the servers and SDKs of the one before it, and no older ones. So the next release deletes all that
 is named here, with its handlers and messages, and lists what it keeps for this one.
+
+Smart clients of 0.10.0 send gets and writes to `flotta.storage.v1.Shards.Execute`, which backups also call. The method
+stays, but only those clients need it to accept writes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decides whether a failed request is retried, at which node and when. Pure; gateways and smart clients use it.
+"""Decides whether a failed request is retried, at which node and when. Pure.
 
 Invariants:
 - A write is in doubt when it was sent and then got no reply, TIMEOUT or INTERNAL: it may have happened. The client gets

@@ -103,10 +103,6 @@ class CoordinatorApp:
         self.metrics = Metrics(settings.service, settings.node_id)
         self._clock = clock
         self._log = get_logger("coordinator", node=settings.node_id)
-        if settings.transport != "native":
-            self._log.warning(
-                "transport is for gateways only; this service is always native", transport=settings.transport
-            )
         self._coordinators = KnownRoster(
             settings.coordinators(), settings.data_dir, checks_peers=not (settings.auto_grow or settings.join)
         )

@@ -191,7 +191,7 @@ class DevCluster:
         signed = {
             name: getattr(settings, name) for name in SignedTokenSettings.model_fields if name.startswith("token_")
         }
-        gateway = await self._start_gateway(coordinators=coordinators, transport=settings.transport, **signed, **shared)
+        gateway = await self._start_gateway(coordinators=coordinators, **signed, **shared)
         self._running.append(gateway)
         self.metrics = tuple(
             f"http://{HOST}:{service.http_port}/metrics" for service in (coordinator, storage, gateway)

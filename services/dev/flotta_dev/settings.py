@@ -85,11 +85,7 @@ class DevSettings(TlsSettings, SignedTokenSettings):
         description="Period of the background checks, as `check_every` of flotta-coordinator.",
         json_schema_extra=env("FLOTTA_COORDINATOR_CHECK_EVERY"),
     )
-    transport: Transport = Field(
-        default="native",
-        description="Implementation of the client API: `native`, or `grpcio`, the slower reference.",
-        json_schema_extra=env("FLOTTA_TRANSPORT"),
-    )
+    transport: Transport = Field(default="native", json_schema_extra=env("FLOTTA_TRANSPORT"))
 
     ready_timeout_ms: TimerMs = 30_000  # for the coordinator to start, and again for all shards to elect leaders
 

@@ -133,7 +133,6 @@ class Gateway:
         self._server = self._server_of(
             core.faces,
             settings.listen,
-            transport=settings.transport,
             value_bytes_max=settings.value_bytes_max,
             fast_path=core.fast_path.router,
             has_pipeline=True,
@@ -145,8 +144,6 @@ class Gateway:
             self._stats_recorder.watch(GatewayStats(telemetry, self._server.calls).measure)
             self._server.calls.on_error = core.dispatcher.record_refusal
         self.metrics.registry.register(MirrorMetrics(core.mirrors))
-        # The second port of a face is native whatever `transport` is: Armada's clients pack messages with snappy, which
-        # grpcio cannot unpack.
         self._face_servers = [
             self._server_of(
                 [face],

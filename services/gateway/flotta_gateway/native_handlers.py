@@ -2,8 +2,7 @@
 
 The native transport hands over all requests of a turn at once (`take`). They are routed in one pass. The answers that
 are ready in one turn leave together. Simple requests that the native router answers by itself
-(`dispatch/fast_path_requests.py`) never come here. grpcio makes a task for each request, and the task waits for its
-answer (`_serve`). A face writes the handlers of its methods once, in `calls`, for both transports.
+(`dispatch/fast_path_requests.py`) never come here. A face writes the handlers of its methods in `calls`.
 """
 
 from __future__ import annotations
@@ -53,8 +52,8 @@ def methods_of(file: FileDescriptor, service: str, *names: str) -> tuple[UnaryMe
 class NativeHandlers:
     """Base of the gateway's handlers of unary gRPC `methods`.
 
-    Implements `flotta_runtime.rpc.turn_service.TurnService` for the native transport, and is the servicer for grpcio,
-    with a function for each method.
+    Implements `flotta_runtime.rpc.turn_service.TurnService`, and is a servicer with a function
+    for each method.
     """
 
     methods: ClassVar[tuple[UnaryMethod, ...]]
@@ -141,12 +140,8 @@ class NativeHandlers:
                 done(b"")
             return made
 
-        response = await response_to(self._gateway.dispatcher, make, self.submit_single)
+        response = await response_to(self._gateway.dispatcher, make, self.submit)
         return self.methods[method].response.FromString(response)
-
-    def submit_single(self, calls: Sequence[GatewayCall]) -> None:
-        """Give the dispatcher the calls of a request that came through grpcio."""
-        self.submit(calls)
 
 
 class TableHandlers(NativeHandlers):

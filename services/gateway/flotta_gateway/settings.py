@@ -272,19 +272,9 @@ class GatewaySettings(TracedSettings, SignedTokenSettings):
         return self
 
     @model_validator(mode="after")
-    def _transport_fits_tls_mode(self) -> Self:
-        if self.transport == "grpcio" and self.tls_cert_file is not None and self.tls_mode != "require":
-            raise ValueError(
-                f"tls_mode {self.tls_mode} needs transport native: a grpcio port cannot accept both TLS and plaintext"
-            )
-        return self
-
-    @model_validator(mode="after")
     def _shared_port_is_usable(self) -> Self:
         if self.shared_port is None:
             return self
-        if self.transport != "native":
-            raise ValueError("shared_port needs transport native")
         for name, address in (("listen", self.listen), ("advertise", self.advertise)):
             if address is not None and split_address(address)[1] == self.shared_port:
                 raise ValueError(

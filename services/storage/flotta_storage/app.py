@@ -78,10 +78,6 @@ class StorageNode:
         self._settings = settings
         self._clock = clock
         self._log = get_logger("storage", node=settings.node_id)
-        if settings.transport != "native":
-            self._log.warning(
-                "transport is for gateways only; this service is always native", transport=settings.transport
-            )
         functions = load(settings.functions, settings.function_ms)
         self._failpoints = failpoints.from_environment(extra=(*EMBEDDED_FAILPOINTS, *FAILPOINTS))
         self.directory = _open_directory(settings, self._failpoints)

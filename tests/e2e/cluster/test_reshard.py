@@ -70,13 +70,10 @@ class Chains:
 @asynccontextmanager
 async def chains(cluster: ProcessCluster) -> AsyncIterator[Chains]:
     chains_written, stopping = Chains(), asyncio.Event()
-    coordinators = [f"127.0.0.1:{cluster.port(name)}" for name in cluster.backend_names() if name.startswith("coord")]
-    smart = AsyncClient.smart(*coordinators, internal_token=cluster.internal_token(), timeout_ms=20_000)
-    plain = AsyncClient(cluster.gateway_address(1), timeout_ms=20_000)
-    async with smart, plain, asyncio.TaskGroup() as tasks:
+    client = AsyncClient(cluster.gateway_address(1), timeout_ms=20_000)
+    async with client, asyncio.TaskGroup() as tasks:
         for number in range(4):
-            client, name = (smart, "smart") if number % 2 else (plain, "plain")
-            tasks.create_task(chains_written.run(client, f"{name}/{number}", stopping))
+            tasks.create_task(chains_written.run(client, f"chain/{number}", stopping))
         try:
             yield chains_written
         finally:

@@ -1,5 +1,5 @@
-"""One cluster of processes for all tests of this folder: 3 coordinators, 3 nodes, 2 shards of 2 replicas, and a gateway
-for each transport.
+"""One cluster of processes for all tests of this folder: 3 coordinators, 3 nodes, 2 shards of 2 replicas, and a
+gateway.
 
 At the end no process may have logged an error or a traceback: bad input is the caller's mistake, not a server fault.
 """
@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from flotta_runtime.config.setting_types import Transport
 
 from tests.harness.clock_steps import ClockSteps
 from tests.harness.cluster.conformance_support import Endpoints
@@ -19,17 +18,6 @@ SURPRISES = ('"level": "error"', '"level": "critical"', "Traceback")
 SKEW_MS_MAX = 500
 
 
-@pytest.fixture
-def transport() -> Transport:
-    """What serves the gateway's port. Modules about the gateway run with both."""
-    return "native"
-
-
-@pytest.fixture
-def endpoints(all_endpoints: Endpoints, transport: Transport) -> Endpoints:
-    return all_endpoints.over(transport)
-
-
 @pytest.fixture(scope="package")
 def clock_steps() -> ClockSteps:
     """Since before the cluster started."""
@@ -37,10 +25,9 @@ def clock_steps() -> ClockSteps:
 
 
 @pytest.fixture(scope="package")
-def all_endpoints(tmp_path_factory: pytest.TempPathFactory, clock_steps: ClockSteps) -> Iterator[Endpoints]:
+def endpoints(tmp_path_factory: pytest.TempPathFactory, clock_steps: ClockSteps) -> Iterator[Endpoints]:
     folder = Path(tmp_path_factory.mktemp("conformance"))
-    over_grpcio = {"gateway-2": {"FLOTTA_TRANSPORT": "grpcio"}}
-    cluster = ProcessCluster(folder, shards=2, gateways=2, transport="native", variables=over_grpcio)
+    cluster = ProcessCluster(folder, shards=2, gateways=1)
     cluster.environment["RF"] = "2"  # so that there is a node that is no replica
     endpoints: Endpoints | None = None
     try:

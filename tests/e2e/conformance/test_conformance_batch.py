@@ -23,7 +23,6 @@ from tests.harness.cluster.conformance_support import (
     refused,
 )
 
-both_transports = pytest.mark.parametrize("transport", ["native", "grpcio"])
 BATCH = "/flotta.kv.v1.Kv/Batch"
 ITEMS_MAX = 1_000
 BYTES_MAX = 33 * MIB // 2
@@ -70,7 +69,6 @@ def test_largest_batch_spans_all_shards(endpoints: Endpoints) -> None:
     assert set(codes(ask(endpoints, *map(get, keys)))) == {"NOT_FOUND"}
 
 
-@both_transports
 def test_items_succeed_and_fail_independently(endpoints: Endpoints) -> None:
     first = pb.WriteOptions(if_not_exists=True)
     ask(endpoints, delete(b"new"))
@@ -115,7 +113,6 @@ def test_request_ids_make_items_idempotent(endpoints: Endpoints) -> None:
     assert ([response.version for response in again], set(codes(again))) == (first, {"OK"})
 
 
-@both_transports
 def test_invalid_batch_changes_nothing(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
         items = [put(b"too-many-%d" % number) for number in range(ITEMS_MAX + 1)]
@@ -132,7 +129,6 @@ def test_invalid_batch_changes_nothing(endpoints: Endpoints) -> None:
     changes_nothing(endpoints, all_of_them)
 
 
-@both_transports
 def test_batch_of_only_invalid_items_changes_nothing(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
         bad = ask(
@@ -153,7 +149,6 @@ def test_largest_value_fits_and_excess_items_fail_individually(endpoints: Endpoi
     assert codes(ask(endpoints, delete(b"largest"), delete(b"small"))) == ["OK", "OK"]
 
 
-@both_transports
 def test_items_and_requests_are_counted(endpoints: Endpoints) -> None:
     port = Http(int(endpoints.gateway.address.rpartition(":")[2]) + 10_000)
 

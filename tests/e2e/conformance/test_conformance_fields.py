@@ -13,7 +13,6 @@ from tests.harness.clock_steps import ClockSteps
 from tests.harness.cluster.conformance_support import GATEWAY, Endpoints, Http, names
 from tests.harness.waiting import wait_until
 
-pytestmark = pytest.mark.parametrize("transport", ["native", "grpcio"])
 Status = pb.Status
 REPLIES: dict[str, Any] = {"Get": pb.GetResponse, "Put": pb.PutResponse, "Delete": pb.DeleteResponse}
 REQUESTS: dict[str, Any] = {"Get": pb.GetRequest, "Put": pb.PutRequest, "Delete": pb.DeleteRequest}

@@ -21,7 +21,6 @@ from tests.harness.cluster.conformance_support import (
     refused,
 )
 
-pytestmark = pytest.mark.parametrize("transport", ["native", "grpcio"])
 VALUE_MAX = 16 * MIB
 KEY_MAX = 1024
 REPLIES: dict[str, Any] = {"Get": pb.GetResponse, "Put": pb.PutResponse, "Delete": pb.DeleteResponse}
@@ -85,7 +84,7 @@ def test_invalid_request_names_its_field_and_changes_nothing(endpoints: Endpoint
     changes_nothing(endpoints, all_of_them)
 
 
-def test_a_value_over_the_limit_is_refused_and_changes_nothing(endpoints: Endpoints, transport: str) -> None:
+def test_a_value_over_the_limit_is_refused_and_changes_nothing(endpoints: Endpoints) -> None:
     def too_large() -> None:
         status = call(endpoints, "Put", key=b"large", value=bytes(VALUE_MAX + 1)).status
         assert status.code == pb.Status.PAYLOAD_TOO_LARGE, status
@@ -94,8 +93,7 @@ def test_a_value_over_the_limit_is_refused_and_changes_nothing(endpoints: Endpoi
             GATEWAY + "Put", pb.PutRequest(key=b"large", value=bytes(17 * MIB)).SerializeToString()
         )
         refused(whole_message, "RESOURCE_EXHAUSTED", "larger than max", str(17 * MIB))
-        if transport == "native":  # grpcio has only its own words for this
-            names(whole_message.details, f"value {VALUE_MAX}")
+        names(whole_message.details, f"value {VALUE_MAX}")
 
     changes_nothing(endpoints, too_large)
 

@@ -13,7 +13,6 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 from tests.harness.cluster.conformance_support import GARBAGE, MIB, Endpoints, changes_nothing, names, refused, trace
 from tests.harness.waiting import wait_until
 
-both_transports = pytest.mark.parametrize("transport", ["native", "grpcio"])
 BATCH = "/flotta.kv.v1.Kv/Batch"
 SCAN = "/flotta.kv.v1.Kv/Scan"
 PREFIX = b"scan:"
@@ -62,7 +61,6 @@ def shown(responses: list[ScanResponse]) -> list[tuple[bytes, bytes]]:
     return [(entry.key, entry.value) for response in responses for entry in response.entries]
 
 
-@both_transports
 def test_all_rows_of_all_shards_in_order(rows: Endpoints) -> None:
     responses = pages(rows, prefix=PREFIX, limit=100)
     assert shown(responses) == sorted(ROWS.items())
@@ -122,7 +120,6 @@ def test_pages_of_large_rows_are_bounded(endpoints: Endpoints) -> None:
     batch(endpoints, [BatchItem(delete=pb.DeleteRequest(key=key)) for key in large])
 
 
-@both_transports
 def test_bad_input_is_named_and_changes_nothing(rows: Endpoints) -> None:
     token = page(rows, prefix=PREFIX, limit=10).next_page_token
 

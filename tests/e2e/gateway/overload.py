@@ -20,12 +20,11 @@ GROWTH_MIB_MAX = 1_500
 LOG_LINES_MAX = 100
 
 
-async def run(names: list[str], seconds: float, *, full: bool, transport: str) -> int:
+async def run(names: list[str], seconds: float, *, full: bool) -> int:
     """The number of problems that were found."""
     wrong: list[str] = []
-    variables = {"gateway": {"FLOTTA_GATEWAY_TRANSPORT": transport}} if transport else None
     with tempfile.TemporaryDirectory(prefix="flotta-overload-") as folder:
-        async with running(Path(folder), gateways=1, variables=variables) as cluster:
+        async with running(Path(folder), gateways=1) as cluster:
             flood = Flood(cluster, "gateway", cluster.gateway_address())
             await flood.prepare()
             print(Outcome.head(), flush=True)
@@ -44,10 +43,9 @@ def main() -> int:
     parser.add_argument("--only", default=",".join(attack.name for attack in ATTACKS))
     parser.add_argument("--seconds", type=float, default=8)
     parser.add_argument("--small", action="store_true", help="the sizes that the tests use")
-    parser.add_argument("--transport", default="", help="transport of the gateway: native or grpcio; default: its own")
     given = parser.parse_args()
     names = given.only.split(",")
-    return 1 if asyncio.run(run(names, given.seconds, full=not given.small, transport=given.transport)) else 0
+    return 1 if asyncio.run(run(names, given.seconds, full=not given.small)) else 0
 
 
 if __name__ == "__main__":

@@ -17,10 +17,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import grpc.aio
-import pytest
 from flotta import AsyncClient, FlottaError
 from flotta_proto.kvdb import gateway_pb2, gateway_pb2_grpc
-from flotta_runtime.config.setting_types import Transport
 
 from scripts.free_ports import HTTP_OFFSET
 from tests.harness.cluster.process_cluster import ProcessCluster, replicas_equal, running, until
@@ -176,9 +174,9 @@ async def reached(port: int) -> None:
     await until(called, f"the gateway at {port} is called")
 
 
-def print_summary(callers: list[Callers], ended: list[tuple[str, float]], transport: str) -> None:
+def print_summary(callers: list[Callers], ended: list[tuple[str, float]]) -> None:
     took = ", ".join(f"{name} {seconds:.2f} s" for name, seconds in ended)
-    print(f"\n{transport}: ended after {took}\n" + "\n".join(map(str, callers)))
+    print(f"\nended after {took}\n" + "\n".join(map(str, callers)))
 
 
 def none_failed(*callers: Callers) -> None:
@@ -186,11 +184,10 @@ def none_failed(*callers: Callers) -> None:
     assert not failures, failures[:5]
 
 
-@pytest.mark.parametrize("transport", ["native", "grpcio"])
-async def test_stopping_gateways_loses_no_calls(tmp_path: Path, transport: Transport) -> None:
+async def test_stopping_gateways_loses_no_calls(tmp_path: Path) -> None:
     """The first one is back when the second one stops, so both clients must return to it."""
     ended: list[tuple[str, float]] = []
-    async with running(tmp_path, coordinators=1, nodes=1, shards=1, gateways=2, transport=transport) as cluster:
+    async with running(tmp_path, coordinators=1, nodes=1, shards=1, gateways=2) as cluster:
         first, second = cluster.gateway_port, cluster.gateway_port + 1
         async with both_clients([cluster.gateway_address(1), cluster.gateway_address(2)]) as callers:
             await reached(first)
@@ -199,10 +196,8 @@ async def test_stopping_gateways_loses_no_calls(tmp_path: Path, transport: Trans
             await start_again(cluster, "gateway", first)
             await reached(first)
             ended.append(("gateway-2", await terminate(cluster, "gateway-2", callers)))
-        print_summary(callers, ended, transport)
-        # grpcio's server cancels a call now and then that comes while it stops: only a client that sends it again by
-        # itself does not see that.
-        none_failed(*(callers if transport == "native" else callers[:1]))
+        print_summary(callers, ended)
+        none_failed(*callers)
 
 
 async def leader(cluster: ProcessCluster) -> str:

@@ -38,7 +38,7 @@ async def test_floods_and_stalled_clients_are_dropped_and_logged(tmp_path: Path)
     all at the same time, until the server has had enough."""
     standing = [BY_NAME[name] for name in ("half-frame", "gives-no-window", "reads-nothing")]
     outcomes: list[Outcome] = []
-    async with running(tmp_path, coordinators=1, nodes=1, shards=1, gateways=1, transport="native") as cluster:
+    async with running(tmp_path, coordinators=1, nodes=1, shards=1, gateways=1) as cluster:
         flood = Flood(cluster, "gateway", cluster.gateway_address(), pause_s=0.2)
         await flood.prepare()
         for name, event in FLOODS.items():

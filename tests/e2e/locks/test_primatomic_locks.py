@@ -356,16 +356,11 @@ def test_a_cancelled_task_gives_up_client_lock(gateway: str) -> None:
     asyncio.run(run())
 
 
-def test_client_lock_errors_name_the_problem(sdk: flotta.Client, gateway: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_lock_errors_name_the_problem(sdk: flotta.Client, monkeypatch: pytest.MonkeyPatch) -> None:
     wrong: list[dict[str, Any]] = [{"name": ""}, {"name": "x" * 1_001}, {"name": 7}, {"ttl_ms": -1}, {"on_lost": 1}]
     for given in (*wrong, {"timeout_ms": "1"}):
         with pytest.raises(flotta.InvalidArgumentError, match=f"^{next(iter(given))}"):
             sdk.lock(**{"name": "valid", **given})
-    with (
-        flotta.Client.smart(gateway, internal_token="unused") as smart,
-        pytest.raises(flotta.InvalidArgumentError, match="a smart client supports only"),
-    ):
-        smart.lock("smart").__enter__()
     known = client_locks._HOLDERS["AcquireTransientLock"]  # an older gateway does not know the path
     monkeypatch.setitem(client_locks._HOLDERS, "AcquireTransientLock", known._replace(path=f"{known.path}Unknown"))
     with pytest.raises(flotta.InvalidArgumentError, match=r"does not support client\.lock; upgrade it"):

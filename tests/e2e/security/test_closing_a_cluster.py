@@ -61,8 +61,7 @@ def open_methods(address: str) -> set[str]:
 async def test_closing_under_load_leaves_only_documented_endpoints_open(
     tmp_path: Path,
 ) -> None:
-    over_grpcio = {"gateway-2": {"FLOTTA_TRANSPORT": "grpcio"}}
-    async with running(tmp_path, nodes=1, shards=1, variables=over_grpcio, regatta=True) as cluster:
+    async with running(tmp_path, nodes=1, shards=1, regatta=True) as cluster:
         gateways = [cluster.gateway_address(number) for number in (1, 2)]
         async with AsyncClient(gateways[0]) as client:
             await client.create_table("orders", replicas=1)

@@ -1,4 +1,4 @@
-"""A cluster that requires mutual TLS, on either transport.
+"""A cluster that requires mutual TLS.
 
 Under load, the CA is rotated as an operator would: trust both CAs, reissue every certificate from the new one, then
 drop the old one. No call fails, although new connections are opened throughout. At the end, the old certificate is
@@ -103,7 +103,7 @@ async def command_output(cluster: ProcessCluster, *words: str) -> str:
     return ended.output
 
 
-async def operators_and_smart_clients_get_in(cluster: ProcessCluster, rotation: Rotation) -> None:
+async def operators_get_in(cluster: ProcessCluster) -> None:
     assert await read_by_command(cluster, "greeting") == "hello\n"
     coordinator = f"127.0.0.1:{cluster.coordinator_port}"
     answer = await command_output(cluster, "nodes", "--coordinators", coordinator)
@@ -112,10 +112,6 @@ async def operators_and_smart_clients_get_in(cluster: ProcessCluster, rotation: 
     admin = ("--admin", f"https://127.0.0.1:{cluster.admin_port}", "--admin-key-file", key_file)
     answer = await command_output(cluster, "why", "shard-0", *admin)
     assert answer.startswith("shard-0 is "), answer
-    smart = AsyncClient.smart(coordinator, internal_token=cluster.internal_token(), tls=rotation.files)
-    async with smart as client:
-        entry = await client.get("greeting")
-        assert entry is not None and entry.value == b"hello"
 
 
 async def test_certificate_rotation_under_load_fails_no_calls(tmp_path: Path) -> None:
@@ -123,7 +119,7 @@ async def test_certificate_rotation_under_load_fails_no_calls(tmp_path: Path) ->
     async with running(tmp_path / "cluster", shards=1, gateways=2, tls=rotation.files) as cluster:
         async with AsyncClient(cluster.gateway_address(), tls=rotation.files, timeout_ms=60_000) as client:
             await client.put("greeting", "hello")
-        await operators_and_smart_clients_get_in(cluster, rotation)
+        await operators_get_in(cluster)
         await check_untrusted_refused(cluster, rotation)
 
         addresses = [cluster.gateway_address(1), cluster.gateway_address(2)]

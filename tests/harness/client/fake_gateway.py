@@ -18,7 +18,6 @@ from flotta_proto.flotta.txn_pb2_grpc import add_SnapshotsServicer_to_server
 from flotta_proto.flotta.watch_pb2_grpc import add_WatchesServicer_to_server
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb import gateway_pb2_grpc
-from flotta_runtime.rpc.grpcio_tls import server_credentials
 from flotta_runtime.tls.process_tls import Tls
 
 from scripts.free_ports import free_port
@@ -94,7 +93,10 @@ class FakeGateway(gateway_pb2_grpc.KvGatewayServicer, kv_pb2_grpc.KvServicer):
         if self._tls is None:
             port = self._server.add_insecure_port(place)
         else:
-            port = self._server.add_secure_port(place, server_credentials(self._tls))
+            content = self._tls.content
+            pairs = [(content.key, content.cert)]
+            credentials = grpc.ssl_server_credentials(pairs, content.client_ca or None, bool(content.client_ca))
+            port = self._server.add_secure_port(place, credentials)
         self.address = f"127.0.0.1:{port}"
         await self._server.start()
         return self

@@ -6,7 +6,6 @@ Calls are synchronous and carry raw bytes where a test wants them, so nothing of
 
 from __future__ import annotations
 
-import copy
 import http.client
 import json
 import time
@@ -18,7 +17,6 @@ import grpc
 from flotta_cluster.health.kinds import QUORUM_LOST
 from flotta_proto.flotta import cluster_pb2, storage_pb2
 from flotta_proto.kvdb import coordinator_pb2
-from flotta_runtime.config.setting_types import Transport
 
 from tests.harness.cluster.process_cluster import ProcessCluster
 from tests.harness.waiting import wait_until
@@ -194,18 +192,8 @@ class Endpoints:
             Endpoint(f"127.0.0.1:{port}", self.token)
             for port in range(cluster.node_port, cluster.node_port + cluster.nodes)
         ]
-        self.gateways: dict[Transport, Endpoint] = {
-            "native": Endpoint(cluster.gateway_address(1), None),
-            "grpcio": Endpoint(cluster.gateway_address(2), None),
-        }
-        self.gateway = self.gateways["native"]
+        self.gateway = Endpoint(cluster.gateway_address(1), None)
         self.admin = Http(cluster.admin_port, self.api_key)
-
-    def over(self, transport: Transport) -> Endpoints:
-        """The same with the gateway whose port that serves."""
-        endpoints = copy.copy(self)
-        endpoints.gateway = self.gateways[transport]
-        return endpoints
 
     def leader(self) -> Endpoint:
         """Waits for a leader and returns it: on a slow machine there may be an election at any time."""
@@ -244,7 +232,7 @@ class Endpoints:
         return self.nodes[int(node_id.rpartition("-")[2]) - 1]
 
     def close(self) -> None:
-        for endpoint in (*self.coordinators, *self.nodes, *self.gateways.values()):
+        for endpoint in (*self.coordinators, *self.nodes, self.gateway):
             endpoint.close()
 
 

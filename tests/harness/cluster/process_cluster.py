@@ -14,14 +14,13 @@ import urllib.request
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any
 
 import grpc.aio
 from flotta.command_line.admin_api import AdminApi
 from flotta_admin.bootstrap import bootstrap
 from flotta_proto.flotta import storage_pb2, storage_pb2_grpc
 from flotta_proto.kvdb import coordinator_pb2, coordinator_pb2_grpc, gateway_pb2, gateway_pb2_grpc
-from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.tls.process_tls import Tls, TlsFiles, client_tls
 from flotta_runtime.tls.ssl_contexts import client_ssl_context
@@ -36,14 +35,6 @@ PROCESS_POOL: process_pool.ProcessPool | None = None
 """Where the members of clusters come from; None: each is started as operators start it."""
 QUICK_PLANS = {"FLOTTA_TEST_COORDINATOR_PLAN_EVERY_MS": "100", "FLOTTA_TEST_STORAGE_DUTIES_MS": "100"}
 """Settings with which the steps of moves, splits and merges follow each other without long waits."""
-
-
-def transport_of_the_run() -> str:
-    """What FLOTTA_TEST_TRANSPORT says for gateways whose test names no transport; empty: the default one."""
-    named = os.environ.get("FLOTTA_TEST_TRANSPORT", "")
-    if named not in ("", *get_args(Transport)):
-        raise ValueError(f"FLOTTA_TEST_TRANSPORT is {named!r}; it can be one of {', '.join(get_args(Transport))}")
-    return named
 
 
 class ProcessCluster:
@@ -63,7 +54,6 @@ class ProcessCluster:
         gateways: int = 2,
         separable: bool = False,
         variables: Mapping[str, Mapping[str, str]] | None = None,
-        transport: Transport | None = None,
         tls: TlsFiles | None = None,
         settings: Mapping[str, str] | None = None,
         regatta: bool = False,
@@ -100,9 +90,6 @@ class ProcessCluster:
             "LOG_DIR": str(folder / "logs"),
             **(settings or {}),  # environment variables of every process
         }
-        chosen = transport or transport_of_the_run()
-        if chosen:
-            self.environment["FLOTTA_TRANSPORT"] = chosen
         if tls is not None:
             named = {name.upper(): str(value) for name, value in certificates.settings(tls).items()}
             self.environment |= {f"FLOTTA_{name}": value for name, value in named.items()}
@@ -343,7 +330,6 @@ async def running(
     gateways: int = 2,
     separable: bool = False,
     variables: Mapping[str, Mapping[str, str]] | None = None,
-    transport: Transport | None = None,
     tls: TlsFiles | None = None,
     settings: Mapping[str, str] | None = None,
     regatta: bool = False,
@@ -358,7 +344,6 @@ async def running(
         gateways=gateways,
         separable=separable,
         variables=variables,
-        transport=transport,
         tls=tls,
         settings=settings,
         regatta=regatta,

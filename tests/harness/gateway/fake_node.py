@@ -1,4 +1,4 @@
-"""A storage node that speaks the real protocols, over gRPC for smart clients or over links for gateways, and fails on
+"""A storage node that speaks the real protocols, over gRPC or over links, and fails on
 command."""
 
 from __future__ import annotations

@@ -44,16 +44,15 @@ def files(tmp_path_factory):
 
 
 @asynccontextmanager
-async def port(files, mode="require", transport="native", services=(), token=TOKEN):
+async def port(files, mode="require", services=(), token=TOKEN):
     tls = files and Tls(files, mode)
-    server = build_server(services, listen=free_address(), token=token, transport=transport, tls=tls)
+    server = build_server(services, listen=free_address(), token=token, tls=tls)
     try:
         yield f"127.0.0.1:{await server.start()}"
     finally:
         await server.stop(0)
 
 
-@pytest.mark.parametrize("transport", ["native", "grpcio"])
 @pytest.mark.parametrize(
     ("server", "caller", "why"),
     [
@@ -65,8 +64,8 @@ async def port(files, mode="require", transport="native", services=(), token=TOK
         ("other name", "ours", "not valid for '127.0.0.1': the name leads to another machine"),
     ],
 )
-async def test_mismatch_is_reported(files, server, caller, why, transport):
-    async with port(files[server], transport=transport) as address:
+async def test_mismatch_is_reported(files, server, caller, why):
+    async with port(files[server]) as address:
         overview = await gather([address], [address, free_address(), free_address()], 10_000, files[caller])
     assert [peer.state for peer in overview.coordinators] == ["other TLS settings", UNREACHABLE, UNREACHABLE]
     gateway, summary, coordinator = overview.problems

@@ -237,7 +237,6 @@ USES: dict[str, Use] = {
     "primatomic.Client.acquire_lock": _release("release_lock", "lock"),
     "primatomic.Client.acquire_rw_lock": _release("release_rw_lock", "rw"),
     "primatomic.HeldLock": _inside(lambda site: site.spaces.lock("space", "held")),
-    "Client.smart": _on(lambda _: flotta.Client, _close),
     "new Client": _on(lambda _: flotta, _close),
     "new primatomic.Client": _on(lambda _: primatomic, _close),
     **dict.fromkeys(("Get", "Put", "Delete"), _on(lambda _: flotta, lambda site, request: site.rows.batch([request]))),

@@ -6,7 +6,6 @@ import socket
 from collections.abc import Callable
 
 import cramjam
-import pytest
 from flotta_proto.regatta.regatta_pb2 import PutRequest
 from h2.config import H2Configuration
 from h2.connection import H2Connection
@@ -43,9 +42,8 @@ def status_of_put(port: int, request: PutRequest) -> str:
                     return status
 
 
-@pytest.mark.parametrize("transport", ["native", "grpcio"])
-def test_compressed_messages_are_accepted_with_either_transport(serve: Callable[..., Armada], transport: str) -> None:
-    client = serve(transport=transport)
-    table = client.table(transport)
+def test_compressed_messages_are_accepted(serve: Callable[..., Armada]) -> None:
+    client = serve()
+    table = client.table("packed")
     assert status_of_put(client.port, PutRequest(table=table, key=b"k", value=b"v" * 1_000)) == "0"
     assert client.range(table, b"k").kvs[0].value == b"v" * 1_000

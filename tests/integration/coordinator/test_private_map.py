@@ -15,7 +15,7 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.security.credentials import digest_of
 
 from tests.harness.waiting import until
-from tests.integration.coordinator.coordinator_harness import CALL_S, TOKEN, Coordinators
+from tests.integration.coordinator.coordinator_harness import CALL_S, Coordinators
 
 VIEWER = (("authorization", "Bearer of-viewer"),)
 NOTICE = "the disk is nearly full"
@@ -70,14 +70,9 @@ async def test_closing_ends_a_watch_without_a_token(one: Coordinators) -> None:
             assert "node-2" not in str(delta)
 
 
-async def test_status_and_smart_clients_present_their_tokens(one: Coordinators) -> None:
+async def test_status_presents_its_token(one: Coordinators) -> None:
     await close(one)
     address = dict(one.peers)["c1"]
     assert (await gather((), (address,), 20_000, secrets=CoordinatorSecrets(VIEWER))).has_map
     with pytest.raises(flotta.PermissionDeniedError, match="need a token that has read on the cluster"):
         await gather((), (address,), 20_000)
-    async with flotta.AsyncClient.smart(address, internal_token=TOKEN, timeout_ms=20_000) as client:
-        await client.ping()
-    async with flotta.AsyncClient.smart(address, internal_token="wrong", timeout_ms=20_000) as client:
-        with pytest.raises(flotta.PermissionDeniedError, match="refuse this internal_token"):
-            await client.ping()

@@ -20,12 +20,6 @@ StartGateway = Callable[..., Awaitable[tuple[Gateway, KvGatewayStub]]]
 
 
 @pytest.fixture
-def transport() -> str:
-    """What serves the gateway's port. Modules about clients' calls run with both."""
-    return "native"
-
-
-@pytest.fixture
 async def cluster() -> AsyncIterator[FakeCluster]:
     cluster = await FakeCluster(native=True).start()
     yield cluster
@@ -33,12 +27,11 @@ async def cluster() -> AsyncIterator[FakeCluster]:
 
 
 @pytest.fixture
-async def start_gateway(transport: str) -> AsyncIterator[StartGateway]:
+async def start_gateway() -> AsyncIterator[StartGateway]:
     """Call with a cluster and settings; get a gateway and a stub on it."""
     stops: list[Callable[[], Awaitable[Any]]] = []
 
     async def make(cluster: FakeCluster, **settings: Any) -> tuple[Gateway, KvGatewayStub]:
-        settings.setdefault("transport", transport)
         settings.setdefault("coordinators", tuple(coordinator.address for coordinator in cluster.coordinators))
         gateway = await start(
             GatewaySettings(

@@ -1,4 +1,4 @@
-"""Batches through a complete gateway, with and without node failures, on both transports."""
+"""Batches through a complete gateway, with and without node failures."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from tests.harness.gateway.fake_cluster import FakeCluster
 from tests.harness.waiting import until
 
-pytestmark = pytest.mark.parametrize("transport", ["native", "grpcio"])
 Start = Callable[..., Awaitable[tuple[Any, Any]]]
 
 

@@ -68,7 +68,6 @@ def toy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("toy")
-@pytest.mark.parametrize("transport", ["native", "grpcio"])
 async def test_new_face_needs_only_a_module_and_registration(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster)
     await stub.Put(gw.PutRequest(key=b"k", value=b"seen by all"))

@@ -280,7 +280,7 @@ async def test_late_replies_answer_open_calls(cluster: FakeCluster, start_gatewa
 async def test_late_reply_to_the_first_attempt_answers_its_call(
     cluster: FakeCluster, start_gateway: Start, is_silent: bool
 ) -> None:
-    """With the native transport, the router makes the first attempt."""
+    """The router makes the first attempt."""
     gateway, stub = await start_gateway(cluster, attempt_ms=60_000 if is_silent else 20)
     await stub.Put(put())
     leader = cluster.leader_of(SHARD)

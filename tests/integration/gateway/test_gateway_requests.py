@@ -21,7 +21,6 @@ from tests.harness.refusals import code_and_reason
 from tests.harness.refusals import refusal_transcript as refusal_transcript
 from tests.harness.waiting import until
 
-pytestmark = pytest.mark.parametrize("transport", ["native", "grpcio"])
 Start = Callable[..., Awaitable[tuple[Any, Any]]]
 
 

@@ -118,7 +118,7 @@ async def test_a_port_is_shared_only_if_every_process_asks_for_it(cluster, start
     [
         ("--shared-port 7000", "shared_port 7000 is also the port of listen"),
         ("--shared-port 7000 --listen 0.0.0.0:7001 --advertise db1:7000", "also the port of advertise"),
-        ("--shared-port 7100 --transport grpcio", "shared_port needs transport native"),
+        ("--transport grpcio", "transport: this setting was removed, .* remove it .from flag --transport"),
         ("--shared-port 65536", "shared_port: .*65535"),
         ("--shared-port 0", "shared_port: .* 1"),
     ],

@@ -49,9 +49,8 @@ async def refusal_of_get(address):
     return raised.value
 
 
-@pytest.mark.parametrize("transport", ["native", "grpcio"])
-async def test_gateway_serves_nobody_until_the_operator_has_decided(cluster, transport):
-    async with exposed_gateway(cluster, transport=transport) as gateway:
+async def test_gateway_serves_nobody_until_the_operator_has_decided(cluster):
+    async with exposed_gateway(cluster) as gateway:
         address = f"127.0.0.1:{gateway.port}"
         async with flotta.AsyncClient(address) as client, flotta.AsyncClient(address, token="made-up") as stranger:
             for state in (pb.AccessState(), anonymous_with(right=pb.ADMIN, implicit=True)):

@@ -22,11 +22,6 @@ KEY = b"k" * 12
 VALUE = bytes(2 << 20)
 
 
-@pytest.fixture(params=["native", "grpcio"])
-def transport(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
-
-
 @pytest.fixture
 async def cluster(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeCluster]:
     monkeypatch.setattr(reply_memory, "LARGE_LIMIT_BYTES", 5 << 20)  # for three copies of VALUE

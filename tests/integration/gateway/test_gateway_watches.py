@@ -23,11 +23,6 @@ from tests.harness.waiting import until
 from tests.integration.gateway.gateway_watch import Watch
 
 
-@pytest.fixture(params=["native", "grpcio"])
-def transport(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
-
-
 @pytest.fixture
 async def cluster() -> AsyncIterator[FakeCluster]:
     made = history_cluster()
@@ -237,7 +232,7 @@ async def test_slow_reader_misses_nothing_and_blocks_no_others(cluster, start_ga
 
 
 async def test_shutdown_closes_a_watch_whose_client_never_reads(cluster, start_gateway):
-    gateway, _ = await start_gateway(cluster, transport="native")
+    gateway, _ = await start_gateway(cluster)
     silent = await Watch(gateway).begin()
     for number in range(100):
         await cluster.shards.change("shard-1", Row(key=b"k", value=b"%d" % number * 100_000))

@@ -15,7 +15,7 @@ from flotta_cluster.error_info import ErrorReason
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.settings import GatewaySettings
 
-from tests.harness.cluster.whole_cluster import ANY, SHARED, WholeCluster, running_in_thread
+from tests.harness.cluster.whole_cluster import ANY, WholeCluster, running_in_thread
 from tests.harness.loop_thread import LoopThread
 from tests.harness.refusals import has_reason, refused_for
 from tests.harness.refusals import refusal_transcript as refusal_transcript
@@ -48,13 +48,7 @@ def client(cluster: WholeCluster) -> Iterator[Client]:
         yield new_client
 
 
-@pytest.fixture
-def smart(cluster: WholeCluster) -> Iterator[Client]:
-    with Client.smart(cluster.coordinator, internal_token=SHARED["internal_token"], timeout_ms=20_000) as new_client:
-        yield new_client
-
-
-def test_tables_keep_their_rows_separate(client: Client, smart: Client) -> None:
+def test_tables_keep_their_rows_separate(client: Client) -> None:
     client.create_table("orders", shards=3)
     client.create_table("events")
     orders, events = client.table("orders"), client.table("events")
@@ -65,17 +59,15 @@ def test_tables_keep_their_rows_separate(client: Client, smart: Client) -> None:
     assert [entry.key for entry in orders.scan(page_size=7)] == KEYS
     assert [entry.key for entry in events.scan()] == KEYS[:10]
     assert (orders.count("k1"), events.count("k1"), client.count("k1")) == (10, 0, 10)
-    for handle in (orders, smart.table("orders")):
-        entry = handle.get("k00")
-        assert entry is not None and entry.value == b"of orders"
-    entry = smart.get("k00")
+    entry = orders.get("k00")
+    assert entry is not None and entry.value == b"of orders"
+    entry = client.get("k00")
     assert entry is not None and entry.value == b"k00"
 
 
-@pytest.mark.parametrize("way", ["client", "smart"])
-def test_table_session_reads_its_own_writes(request: pytest.FixtureRequest, client: Client, way: str) -> None:
-    table = request.getfixturevalue(way).table(f"sessions-{way}")
-    client.create_table(f"sessions-{way}", shards=2)
+def test_table_session_reads_its_own_writes(client: Client) -> None:
+    table = client.table("sessions")
+    client.create_table("sessions", shards=2)
     session = table.session()
     for number in range(6):
         session.put("k", f"{number}")
@@ -84,10 +76,9 @@ def test_table_session_reads_its_own_writes(request: pytest.FixtureRequest, clie
         assert (entry.value, entry.guarantee.name) == (b"%d" % number, "SESSION")
 
 
-@pytest.mark.parametrize("way", ["client", "smart"])
-def test_a_dropped_table_and_its_successor(request: pytest.FixtureRequest, client: Client, way: str) -> None:
-    name = f"short-lived-{way}"
-    table = request.getfixturevalue(way).table(name)
+def test_a_dropped_table_and_its_successor(client: Client) -> None:
+    name = "short-lived"
+    table = client.table(name)
     with pytest.raises(flotta.NoTableError, match=f"there is no table '{name}'"):
         table.put("k", "v")
     first = client.create_table(name, shards=2)
@@ -143,10 +134,9 @@ def test_another_gateway_sees_a_new_table_at_once(client: Client, cluster: Whole
                 client.table(table.name).put("k", "v")
 
 
-@pytest.mark.parametrize("way", ["client", "smart"])
-def test_no_write_begins_after_a_table_is_read_only(request: pytest.FixtureRequest, client: Client, way: str) -> None:
-    name = f"frozen-{way}"
-    table = request.getfixturevalue(way).table(name)
+def test_no_write_begins_after_a_table_is_read_only(client: Client) -> None:
+    name = "frozen"
+    table = client.table(name)
     client.create_table(name, shards=3)
     done = threading.Event()
     written: list[tuple[float, bytes]] = []  # when each began that was carried out

@@ -85,9 +85,6 @@ async def test_list_that_mixes_clusters_fails_startup(
     for begin in starts:
         with pytest.raises(StartupError, match=sentence):
             await begin()
-    async with AsyncClient.smart(*both, internal_token="token") as client:
-        with pytest.raises(flotta.InvalidArgumentError, match=sentence):
-            await client.get("whose")
     assert len((await other.map())["nodes"]) == 1
     monkeypatch.setattr(coordinator_list, "CoordinatorStub", OlderStub)
     with pytest.raises(StartupError, match=sentence):
@@ -127,8 +124,6 @@ async def test_foreign_node_at_a_known_address_refuses_requests(two: Two, tmp_pa
         caught.match("node-1 belongs to cluster .*, and the request is for cluster")
 
     await expect_refusal(own.client)
-    async with AsyncClient.smart(own.coordinator, internal_token="token") as client:
-        await expect_refusal(client)
     assert "the request is for cluster" in (await own.web.get("/admin/nodes/node-1/health")).text
 
 

@@ -293,13 +293,11 @@ def test_duplicate_that_comes_from_a_stale_read_is_a_conflict(new_table):
     assert runs == [1, 2]
 
 
-def test_other_faces_and_smart_clients_report_duplicates(cluster, client):
+def test_other_faces_report_duplicates(cluster, client):
     client.create_table("armada")
     for table in (client, client.table("armada")):
         table.create_index("n", [IndexField("n", int)], unique=True)
         table.put("a", value := b'{"n":1}')
-    with flotta.Client.smart(cluster.coordinator, internal_token="token") as smart, pytest.raises(DuplicateError):
-        smart.put("b", value)
     with grpc.insecure_channel(f"127.0.0.1:{cluster.gateway.port}") as channel:
         response = KvGatewayStub(channel).Put(kv.PutRequest(key=b"b", value=value))
         assert response.status.code == kv.Status.PRECONDITION_FAILED

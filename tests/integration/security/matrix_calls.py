@@ -41,7 +41,7 @@ def ways_to(cluster: MatrixCluster, row: Row) -> dict[str, Send]:
     if row.service == "admin service":
         return {"": partial(_http, cluster, row.method, cluster.whole.admin.port)}
     if row.service == "probe port":
-        servers = {"gateway": cluster.gateways[0], "coordinator": cluster.coordinator, "storage node": cluster.node}
+        servers = {"gateway": cluster.gateway, "coordinator": cluster.coordinator, "storage node": cluster.node}
         return {label: partial(_http, cluster, row.method, server.http_port) for label, server in servers.items()}
     ways: dict[str, Send] = {}
     for port in cluster.ports[row.service]:

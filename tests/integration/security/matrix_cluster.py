@@ -19,8 +19,6 @@ from flotta_cluster.queue_rows import QueueKeys
 from flotta_cluster.tables.namespaces import LOCK_NAMESPACE
 from flotta_coordinator.core.state import OUTSIDE, ClusterState, Operation, OperationKind, OperationStatus
 from flotta_gateway.app import Gateway
-from flotta_gateway.app import start as start_gateway
-from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.storage_pb2 import ReplicaDigest
 from flotta_runtime.security.credentials import digest_of
@@ -117,10 +115,10 @@ class Port(NamedTuple):
 
 
 class MatrixCluster:
-    def __init__(self, whole: WholeCluster, over_grpcio: Gateway, registered: Registered) -> None:
+    def __init__(self, whole: WholeCluster, registered: Registered) -> None:
         assert whole.gateway is not None and whole.leader is not None
         self.whole = whole
-        self.gateways = (whole.gateway, over_grpcio)
+        self.gateway = whole.gateway
         self.node = whole.nodes["node-1"]
         self.coordinator = whole.leader
         self.registered = registered
@@ -134,11 +132,9 @@ class MatrixCluster:
         self._own_tables: set[str] = set()
 
     async def connect(self, stack: AsyncExitStack) -> None:
-        native, over_grpcio = self.gateways
         for service, label, number in (
-            ("gateway", "native", native.port),
-            ("gateway", "grpcio", over_grpcio.port),
-            *(("gateway", "second port", number) for number in native.other_ports),
+            ("gateway", "native", self.gateway.port),
+            *(("gateway", "second port", number) for number in self.gateway.other_ports),
             ("coordinator", "", int(self.whole.coordinator.rpartition(":")[2])),
             ("storage node", "", self.node.port),
         ):
@@ -210,7 +206,7 @@ class MatrixCluster:
                 and all(index.ready for table in state.tables.values() for index in table.indexes)
                 and all(shard.leader for shard in state.shards.values())
                 and {replica.shard_id for replica in self.node.replicas} == state.shards.keys()
-                and all(gateway.core.maps.current.version == state.map_version for gateway in self.gateways)
+                and self.gateway.core.maps.current.version == state.map_version
             )
 
         await until(is_idle)
@@ -288,8 +284,8 @@ class MatrixCluster:
                 for right in permissions
             )
 
-        await until(lambda: all(map(has_grants, [*self.gateways, self.whole.admin])))
-        await until(lambda: all(gateway.core.maps.current.table(table) is not None for gateway in self.gateways))
+        await until(lambda: all(map(has_grants, [self.gateway, self.whole.admin])))
+        await until(lambda: self.gateway.core.maps.current.table(table) is not None)
         return table
 
     async def new_table(self) -> str:
@@ -409,19 +405,14 @@ async def matrix_cluster(folder: Path) -> AsyncIterator[MatrixCluster]:
                 "tick_ms": 250,
                 "heartbeat_ms": 1_000,
             },
-            "of_gateway": {"regatta_listen": ANY, "transport": "native"},
+            "of_gateway": {"regatta_listen": ANY},
         }
         with mock.patch.object(StorageNode, "request_stop") as shutdown:  # the node keeps it for `KVService/Shutdown`
             whole = await stack.enter_async_context(running(folder, nodes=1, backup_dir=folder / "backups", **options))
-        addresses = {"listen": ANY, "http_listen": ANY, "regatta_listen": ANY, "coordinators": (whole.coordinator,)}
-        settings = GatewaySettings(transport="grpcio", **addresses, **SHARED)
-        over_grpcio = await start_gateway(settings)
-        stack.push_async_callback(over_grpcio.stop)
-        cluster = MatrixCluster(whole, over_grpcio, registered)
+        cluster = MatrixCluster(whole, registered)
         cluster.shutdown = shutdown
-        for gateway in cluster.gateways:
-            # `Maintenance/Reset` needs a source. Set after the start, it begins no copying that would change data.
-            vars(gateway._settings).update(mirror_source=(whole.coordinator,), mirror_tables=("mirror-*",))
+        # `Maintenance/Reset` needs a source. Set after the start, it begins no copying that would change data.
+        vars(cluster.gateway._settings).update(mirror_source=(whole.coordinator,), mirror_tables=("mirror-*",))
         await cluster.connect(stack)
         await cluster.populate()
         yield cluster

@@ -13,7 +13,6 @@ import grpc
 from fastapi import FastAPI
 from fastapi.routing import iter_route_contexts
 from flotta_proto.flotta.txn_pb2 import Txn
-from flotta_runtime.rpc.grpcio_port import GrpcioPort
 from flotta_runtime.rpc.native_port import NativePort
 from google.protobuf.descriptor import Descriptor, MethodDescriptor
 from google.protobuf.descriptor_pool import DescriptorPool
@@ -45,16 +44,13 @@ class Registered:
 def recording() -> Iterator[Registered]:
     registered = Registered()
     paths: dict[object, set[str]] = {}
-    make_server, add, init = flotta_native.RpcServer, GrpcioPort.add, FastAPI.__init__
+    make_server = flotta_native.RpcServer
+    init = FastAPI.__init__
 
     def record_server(methods: list[tuple[str, bool]], **options: Any) -> Any:
         server = make_server(methods, **options)
         paths[server] = {path for path, _ in methods}
         return server
-
-    def record_method(port: GrpcioPort, path: str, *args: Any, **options: Any) -> None:
-        paths.setdefault(port, set()).add(path)
-        add(port, path, *args, **options)
 
     def record_app(app: FastAPI, **options: Any) -> None:
         init(app, **options)
@@ -63,15 +59,13 @@ def recording() -> Iterator[Registered]:
     def record_port(start: Any) -> Any:
         async def started(port: Any, listen: str) -> int:
             number: int = await start(port, listen)
-            registered.methods[number] = {path[1:] for path in paths.get(port) or paths[port._server]}
+            registered.methods[number] = {path[1:] for path in paths[port._server]}
             return number
 
         return started
 
     with (
         mock.patch.object(flotta_native, "RpcServer", record_server),
-        mock.patch.object(GrpcioPort, "add", record_method),
-        mock.patch.object(GrpcioPort, "start", record_port(GrpcioPort.start)),
         mock.patch.object(NativePort, "start", record_port(NativePort.start)),
         mock.patch.object(FastAPI, "__init__", record_app),
     ):

@@ -47,7 +47,7 @@ def discover(cluster: MatrixCluster, counts: Counter[str]) -> set[tuple[str, str
             served |= {(service, f"{name} {kind}".strip()) for kind in kinds or [""]}
             counts.update({"gRPC methods": 1, "request kinds": len(kinds)})
     called = {port.number for ports in cluster.ports.values() for port in ports}
-    assert cluster.registered.methods.keys() == called | set(cluster.gateways[1].other_ports), "every port is called"
+    assert cluster.registered.methods.keys() == called, "every port is called"
     api, pages = cluster.registered.apps
     routes = {
         ("admin service", route)

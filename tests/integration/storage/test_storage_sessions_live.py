@@ -56,9 +56,6 @@ async def check(client: AsyncClient) -> None:
 async def test_a_session_sees_its_writes_on_any_replica(cluster: Cluster, gateway: Gateway) -> None:
     async with AsyncClient(f"127.0.0.1:{gateway.port}", timeout_ms=60_000) as client:
         await check(client)
-    coordinator = f"127.0.0.1:{cluster.coordinator_port}"
-    async with AsyncClient.smart(coordinator, internal_token=TOKEN, timeout_ms=60_000) as client:
-        await check(client)
 
 
 async def test_session_survives_a_failover(cluster: Cluster, gateway: Gateway) -> None:

@@ -269,7 +269,6 @@ def test_connection_errors_are_explained(reason, words):
 def test_request_type_covers_mixed_lists():
     requests: list[flotta.Request] = [Put("a", "1"), Delete("b"), Get("c")]
     assert len(requests) == 3
-    assert flotta.models.Operation == flotta.Request
     assert flotta.__version__
 
 
@@ -317,8 +316,8 @@ def test_constructor_rejects_invalid_addresses(monkeypatch):
     for wrong in [("db1", 7000), (None,), ("a:99999",), ("",)]:
         with pytest.raises(InvalidArgumentError, match=r"is not an address|no address was given"):
             Client(*wrong)
-    with pytest.raises(InvalidArgumentError, match=r"is not an address|no address was given"):
-        Client.smart("db1:x", internal_token="t")
+    with pytest.raises(AttributeError, match=r'Client.smart was removed: .* with Client\("host:7000"\)'):
+        Client.smart("db1:9001", internal_token="t")
     monkeypatch.setenv("FLOTTA_GATEWAY", "db1:x")
     with pytest.raises(InvalidArgumentError, match="FLOTTA_GATEWAY: 'db1:x' is not an address"):
         Client()

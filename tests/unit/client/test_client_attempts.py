@@ -7,12 +7,9 @@ import flotta
 import pytest
 from flotta import AsyncClient, Put
 from flotta._core.requests.attempts import Attempts
-from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb import gateway_pb2 as gw
 
 from tests.harness.client.fake_gateway import FakeGateway
-from tests.harness.gateway.fake_cluster import FakeCluster
-from tests.harness.gateway.fake_node import TOKEN
 
 BUSY = gw.Status(code=gw.Status.RATE_LIMITED, message="busy", retry_after_ms=30)
 UNREACHABLE = "127.0.0.1:1"
@@ -43,17 +40,3 @@ async def test_a_gateway_that_was_never_reached_leaves_no_doubt() -> None:
     async with AsyncClient(UNREACHABLE, timeout_ms=500) as client:
         with pytest.raises(flotta.UnavailableError, match="no gateway can be reached"):
             await client.put("k", "v")
-
-
-async def test_node_rejection_is_still_reported_after_a_long_backoff() -> None:
-    cluster = await FakeCluster().start(nodes=3, shards=4, coordinators=1)
-    try:
-        address = cluster.coordinators[0].address
-        async with AsyncClient.smart(address, internal_token=TOKEN, timeout_ms=10_000) as client:
-            await client.put("k", "v")
-            for node in cluster.nodes:
-                node.fault = lambda op: sp.Reply(code=gw.Status.UNAVAILABLE, message="no quorum")
-            with pytest.raises(flotta.UnavailableError, match="no quorum"):
-                await client.put("k", "v", timeout_ms=500)
-    finally:
-        await cluster.stop()

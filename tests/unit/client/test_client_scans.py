@@ -153,9 +153,6 @@ async def test_invalid_scan_is_rejected_immediately(client: AsyncClient, gateway
         with pytest.raises(flotta.InvalidArgumentError, match=words):
             client.scan(**fields)  # type: ignore[arg-type]
     assert asked(gateway) == []
-    async with AsyncClient.smart(gateway.address, internal_token="t") as smart:
-        with pytest.raises(flotta.InvalidArgumentError, match="use a gateway client"):
-            await smart.count()
 
 
 def test_blocking_client_scans_the_same_way() -> None:

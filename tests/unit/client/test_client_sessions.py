@@ -12,7 +12,6 @@ from flotta import AsyncClient, Client, Consistency, Delete, Entry, Get, Put
 from flotta._core.messages import request_of
 from flotta._core.session_revisions import SessionRevisions
 from flotta_cluster.hashing import key_hash
-from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status
 from grpc import StatusCode
@@ -20,8 +19,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.harness.client.fake_gateway import FakeGateway
-from tests.harness.gateway.fake_cluster import FakeCluster
-from tests.harness.gateway.fake_node import TOKEN
 from tests.harness.loop_thread import LoopThread
 
 pytestmark = pytest.mark.slow
@@ -221,23 +218,6 @@ def test_reply_with_different_shard_count_has_no_revision() -> None:
     assert isinstance(asked, gw.GetRequest)
     revisions.prepare([asked])
     assert asked.options.consistency == gw.STRONG
-
-
-async def test_a_smart_client_keeps_sessions_too() -> None:
-    cluster = await FakeCluster().start(nodes=3, shards=4, coordinators=1)
-    try:
-        address = cluster.coordinators[0].address
-        async with AsyncClient.smart(address, internal_token=TOKEN, timeout_ms=3_000) as client:
-            session = client.session()
-            await session.put("k", "v")
-            for _ in range(20):
-                await session.get("k")
-            requests = [(node, op) for node in cluster.nodes for op in node.seen if op.kind == sp.GET]
-            kinds = {(op.consistency, op.read_mode, op.session_revision > 0) for _, op in requests}
-            assert kinds == {(gw.EVENTUAL, gw.READ_YOUR_WRITES, True)}
-            assert len({node.address for node, _ in requests}) > 1, "any replica may answer"
-    finally:
-        await cluster.stop()
 
 
 def test_the_blocking_session_does_the_same() -> None:

@@ -62,6 +62,5 @@ def test_a_copy_has_none_of_the_locks(monkeypatch):
     assert client._heartbeats and not copied(client)._heartbeats
 
 
-def test_smart_client_and_errors_can_be_pickled():
-    assert copied(Client.smart("127.0.0.1:1", internal_token="t"))._calls.connections
+def test_errors_can_be_pickled():
     assert copied(FlottaError("why", shard_id="t1-0")).shard_id == "t1-0"

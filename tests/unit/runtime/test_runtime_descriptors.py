@@ -53,7 +53,7 @@ def test_connections_get_at_most_half(limits: Limits) -> None:
 
 async def test_connection_flood_on_native_port_leaves_descriptors_for_files(limits: Limits) -> None:
     _, hard = limits
-    server = build_server((), listen="127.0.0.1:0", token="t", transport="native")
+    server = build_server((), listen="127.0.0.1:0", token="t")
     held = 2 * (64 + len(os.listdir("/proc/self/fd")))  # whatever other tests have left open
     resource.setrlimit(resource.RLIMIT_NOFILE, (held, hard))
     port = await server.start()

@@ -14,6 +14,7 @@ from flotta_runtime.config.addresses import split_address
 from flotta_runtime.config.setting_types import AddressList, DurationMs, NodeId, PeerList, SizeBytes, env
 from flotta_runtime.config.settings import GrpcSettings
 from flotta_runtime.config.settings_load import SettingsError, load_settings, parse_args
+from flotta_runtime.config.timers import settable_fields
 from pydantic import Field, SecretStr, ValidationError
 
 
@@ -239,7 +240,7 @@ def test_help_and_effective_config_show_every_field_and_no_secret(
         parse_args(Demo, ["--help"])
     assert caught.value.code == 0
     text = capsys.readouterr().out
-    for name, info in Demo.model_fields.items():
+    for name, info in settable_fields(Demo).items():
         assert "--" + name.replace("_", "-") in text, info
     assert "Go fast (50%)" in text
     assert "How much. [default: 3MiB;" in " ".join(text.split())

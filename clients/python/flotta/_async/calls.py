@@ -11,7 +11,7 @@ from flotta_cluster.error_info import Effect
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_proto.kvdb import gateway_pb2 as pb
 
-from flotta._async.connections import AsyncConnections, Cluster
+from flotta._async.connections import AsyncConnections
 from flotta._async.gateways import AsyncGateways
 from flotta._core import arguments
 from flotta._core.error_fields import in_steps, with_effect
@@ -64,7 +64,7 @@ class AsyncCalls:
         self._session = session
 
     @property
-    def cluster(self) -> Cluster:
+    def cluster(self) -> AsyncGateways:
         """The connections of this event loop or process."""
         return self.connections.here()
 
@@ -202,7 +202,7 @@ class AsyncCalls:
         values = self.decoder(template.head_only)
         distinct = list(dict.fromkeys(keys))
         received = None
-        if self._session is None and isinstance(cluster, AsyncGateways):  # the others need a message for each key
+        if self._session is None:  # a session needs a message for each key
             received = await cluster.get_many(self.table, template, distinct, attempts)
             with suppress(RateLimitedError):  # those gets are retried below
                 return _entries_of(keys, dict(zip(distinct, received, strict=True)), values)

@@ -12,8 +12,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar, overload
 
 from flotta_runtime.tls.process_tls import TlsFiles
 
@@ -25,8 +24,8 @@ from flotta._async.outside_checks import check_gets
 from flotta._async.table_gets import T1, T2, T3, T4, T5, T6, checked_gets, get_all
 from flotta._async.tables import AsyncTable
 from flotta._core import arguments, plaintext
-from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError, parse
-from flotta._core.arguments import Token, secret, tls_of, token_of
+from flotta._core.addresses import GATEWAY_PORT, AddressError, parse
+from flotta._core.arguments import Token, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
 from flotta._core.request_ids import WriteIds
 from flotta._core.values import values_of
@@ -48,8 +47,14 @@ class _Unnamed(str):
     """The type of a default address, by which the client knows that the environment may replace it."""
 
 
-class _NoGateway(str):
-    """The address in a smart client, which sends no credential token."""
+class _RemovedSmart:
+    """Says what to write instead of `Client.smart`."""
+
+    def __get__(self, instance: object, owner: type) -> NoReturn:
+        raise AttributeError(
+            f'{owner.__name__}.smart was removed: connect through a gateway with {owner.__name__}("host:7000"), and '
+            "pass a credential's token as token instead of internal_token"
+        )
 
 
 class _Unset(int):
@@ -59,12 +64,11 @@ class _Unset(int):
 T = TypeVar("T")
 _TIMEOUT_MS = _Unset(5_000)
 _GATEWAY = _Unnamed("localhost:7000")
-_COORDINATOR = _Unnamed("localhost:9001")
 TABLE_TIMEOUT_MS = 30_000  # the shards of a new table have to elect their leaders first
 
 
 class AsyncClient(AsyncTable[bytes]):
-    """A client that connects to a cluster through its gateways. See `smart` for one that needs no gateway.
+    """A client that connects to a cluster through its gateways.
 
     Use it as `async with AsyncClient("host:7000") as client`.
 
@@ -101,11 +105,11 @@ class AsyncClient(AsyncTable[bytes]):
         token: Token | None = None,
     ) -> None:
         url, variable = _url_in(address)
-        gateways, default_tls = _addresses(url.hosts or address, more, "gateway", GATEWAY_PORT, variable)
+        gateways, default_tls = _addresses(url.hosts or address, more, variable)
         default_tls, token = url.tls or default_tls, url.token if token is None else token
         timeout_ms = url.timeout_ms or timeout_ms if isinstance(timeout_ms, _Unset) else timeout_ms
         files = tls_of(default_tls if tls is None else tls)
-        shown = token_of("" if isinstance(address, _NoGateway) else token)
+        shown = token_of(token)
         is_trusted = url.allow_plaintext or isinstance(address, plaintext.TrustedAddress)
         if shown and files is None and not is_trusted:
             plaintext.require_loopback("the token", plaintext.hosts_of(gateways), plaintext.URL_REMEDIES)
@@ -113,41 +117,8 @@ class AsyncClient(AsyncTable[bytes]):
         connections = AsyncConnections.to_gateways(GatewayAccess(gateways, files, shown), address is _GATEWAY)
         super().__init__(AsyncCalls(connections, timeout_ms, ids))
 
-    @classmethod
-    def smart(
-        cls,
-        coordinator: str = _COORDINATOR,
-        *more: str,
-        internal_token: str,
-        timeout_ms: Duration = 5_000,
-        idempotent_writes: bool = True,
-        tls: TlsFiles | None = None,
-    ) -> Self:
-        """Create a client that bypasses the gateways. It follows the coordinators' shard map and sends each request
-        straight to the shard's leader; EVENTUAL reads go to any replica.
-
-        A smart client acts as part of the cluster: it needs the internal token and network access to all nodes. It
-        supports `get`, `put`, `delete`, `batch`, `get_many`, `get_all`, `delete_many`, `pop` and `session`, on any
-        `table`. Everything else, including table management, needs a gateway. Without an address it uses
-        FLOTTA_COORDINATORS, the cluster in FLOTTA_DATA, or localhost:9001. If the coordinators belong to different
-        clusters, calls raise InvalidArgumentError.
-
-        It saves a process, not time: a batch waits for its slowest node, and `get_all` takes a round trip for each
-        table.
-        """
-        from flotta._async.leaders import AsyncLeaders  # most programs have a gateway
-
-        made = cls(_NoGateway("localhost"))
-        coordinators, default_tls = _addresses(coordinator, more, "coordinators", COORDINATOR_PORT)
-        token = secret("internal_token", internal_token)
-        files = tls_of(default_tls if tls is None else tls)
-        if token and files is None:
-            plaintext.require_loopback("internal_token", plaintext.hosts_of(coordinators), plaintext.ARGUMENT_REMEDIES)
-        connections = AsyncConnections(
-            partial(AsyncLeaders, coordinators, token, files), coordinators, coordinator is _COORDINATOR
-        )
-        made._calls = AsyncCalls(connections, timeout_ms, WriteIds() if idempotent_writes else None)
-        return made
+    if not TYPE_CHECKING:  # so that a type checker reports the call
+        smart = _RemovedSmart()
 
     async def __aenter__(self) -> Self:
         self._calls.connections.reopen()
@@ -166,9 +137,8 @@ class AsyncClient(AsyncTable[bytes]):
 
     @observed("ping", on_cluster)
     async def ping(self) -> bool:
-        """Return True once a gateway reports that it is serving or, for a smart client, once it has a shard map. Raises
-        UnavailableError if no gateway is reachable and serving, or OutcomeUnknownError if one does not respond in
-        time."""
+        """Return True once a gateway reports that it is serving. Raises UnavailableError if no gateway is reachable
+        and serving, or OutcomeUnknownError if one does not respond in time."""
         await self._calls.cluster.ping(self._calls.attempts(None))
         return True
 
@@ -534,12 +504,11 @@ def _url_in(address: str) -> tuple[Url, str]:
         raise InvalidArgumentError(f"{variable}: {error}" if variable else str(error)) from None
 
 
-def _addresses(
-    first: str, more: Sequence[str], kind: str, port: int, variable: str = ""
-) -> tuple[tuple[str, ...], TlsFiles | None]:
+def _addresses(first: str, more: Sequence[str], variable: str) -> tuple[tuple[str, ...], TlsFiles | None]:
     """The addresses to use, and the TLS files that a local cluster has written down for them."""
-    named = named_in(os.environ, kind) if isinstance(first, _Unnamed) else Named(variable)
+    named = named_in(os.environ, "gateway") if isinstance(first, _Unnamed) else Named(variable)
+    texts = (named.addresses or first, *more)
     try:
-        return tuple(address for text in (named.addresses or first, *more) for address in parse(text, port)), named.tls
+        return tuple(address for text in texts for address in parse(text, GATEWAY_PORT)), named.tls
     except AddressError as error:
         raise InvalidArgumentError(f"{named.variable}: {error}" if named.variable else str(error)) from error

@@ -10,7 +10,7 @@ import os
 import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Self, TypeAlias, TypeVar
+from typing import Self, TypeAlias, TypeVar
 
 from flotta_runtime.tls.process_tls import Tls
 
@@ -22,10 +22,7 @@ from flotta._core.fixtures import connection_factory
 from flotta._core.gateway_access import AddressPair, GatewayAccess
 from flotta.errors import UnavailableError
 
-if TYPE_CHECKING:
-    from flotta._async.leaders import AsyncLeaders
-
-Cluster: TypeAlias = "AsyncGateways | AsyncLeaders"
+Cluster: TypeAlias = AsyncGateways
 T = TypeVar("T")
 _COPIES_MAX = 2
 _copies: dict[bytes, tuple[Callable[[], object], dict[object, Cluster]]] = {}  # the newest, by identity
@@ -38,7 +35,7 @@ class AsyncConnections:
     `connection_factory` may redirect the client.
     """
 
-    _access: tuple[Sequence[str], Tls | None, Token] | None = None
+    _access: tuple[Sequence[str], Tls | None, Token] = ((), None, "")
     is_of_adapter = False  # then its calls are not the program's, which has no way to make them through a transaction
 
     def __init__(self, make: Callable[[], Cluster], addresses: Sequence[str] = (), is_implicit: bool = False) -> None:
@@ -63,16 +60,14 @@ class AsyncConnections:
     def is_implicit(self) -> bool:
         return self._is_implicit
 
-    def gateway_access(self) -> GatewayAccess | None:
-        """None for a smart client."""
-        access = self._select()._access
-        return None if access is None else GatewayAccess(*access)
+    def gateway_access(self) -> GatewayAccess:
+        return GatewayAccess(*self._select()._access)
 
     def server_address(self) -> str:
-        """The gateway that the current owner uses, or a smart client's first coordinator. It makes no connections."""
+        """The gateway that the current owner uses. It makes no connections."""
         selected = self._select()
         first, _, others = selected.addresses.partition(",")
-        if others and isinstance(cluster := selected._by_owner.get(current_owner()), AsyncGateways):
+        if others and (cluster := selected._by_owner.get(current_owner())) is not None:
             return cluster.address
         return first
 

@@ -5,7 +5,6 @@ Invariants:
 - Any coordinator can return the map, and only the leader serves the watch. A leader that one names is asked next; one
   that does not answer is skipped.
 - Callers that fetch at about the same time share one request (single-flight).
-- Calls for keys wait for a coordinator only while the map does not show where their keys are.
 - Before the first map, all coordinators are asked which cluster they belong to. If they name several clusters, no map
   is followed, and `mixed` has the error. Later, coordinators of another cluster are ignored.
 """
@@ -27,7 +26,7 @@ from flotta_cluster.shard_map import RECORDS_METADATA, OtherClusterMapError, Sha
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from google.protobuf.message import Message
 
-from flotta._async.channels import CLOSED, AsyncChannels, AsyncStream
+from flotta._async.channels import AsyncChannels, AsyncStream
 from flotta._async.primitives import Background, Event, Lock, run_all
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.rpc_failures import UNANSWERED
@@ -46,7 +45,7 @@ _LOG = logging.getLogger("flotta")
 
 
 class AsyncMapWatch:
-    """Follows the coordinators' shard map, for a smart client. `on_change` is called with the old and the new map.
+    """Follows the coordinators' shard map. `on_change` is called with the old and the new map.
     `secrets_for` returns the secrets that an address may get; coordinators can name others than the given ones."""
 
     def __init__(
@@ -70,15 +69,11 @@ class AsyncMapWatch:
         self.refusal = ""  # a coordinator's reason for not accepting the secrets
         self._fetching = Lock()
         self._fetched_s = float("-inf")
-        self.asked_s = float("-inf")  # `current` is at least as new as this moment
         self._call: AsyncStream | None = None
         self._stopping = Event()
         self._following: Background | None = None
-        self._refreshing: Background | None = None
-        self.known = Event()  # set when there is a map, or when there will be none
         self.current = ShardMap()
         self.trouble = "no coordinator has answered yet"  # why there is no map; means nothing once there is one
-        self.certificate = ""  # the certificate problem behind `trouble`, if one is known
 
     async def start(self) -> None:
         """Follow the map in the background."""
@@ -86,23 +81,14 @@ class AsyncMapWatch:
             self._following = Background(self._follow, self._interrupt)
 
     async def stop(self) -> None:
-        """End all background work, and the waits for the first map."""
+        """End the background work."""
         self._stopping.set()
-        for background in (self._following, self._refreshing):
-            if background is not None:
-                await background.stop()
-        self.trouble = CLOSED
-        self.known.set()
+        if self._following is not None:
+            await self._following.stop()
 
     def _interrupt(self) -> None:
         if (call := self._call) is not None:
             call.cancel()
-
-    def fetch_soon(self) -> None:
-        """Fetch the map in the background, unless that is under way or was just done."""
-        waits = self._refreshing is None or self._refreshing.is_done()
-        if waits and self._fetched_s < time.monotonic() - FETCH_PAUSE_S:
-            self._refreshing = Background(self.fetch)
 
     async def fetch(self) -> bool:
         """Get the newest map from a coordinator. False: none returns it, or it is not certain yet which cluster's map
@@ -129,15 +115,14 @@ class AsyncMapWatch:
     async def _decide(self) -> bool:
         """Whether it is certain which cluster's map to follow."""
         asked_s = time.monotonic()
-        failures = list[tuple[str, str]]()
+        failures = list[str]()
         self._named.clear()
         answers = await run_all([partial(self._cluster_of, address, failures) for address in self._coordinators])
-        self.certificate, self.trouble = failures[0] if failures else ("", "")
+        self.trouble = failures[0] if failures else ""
         clusters = {address: answer for address, answer in zip(self._coordinators, answers, strict=True) if answer}
         self.mixed = mixed_clusters_reason(clusters)
         if self.mixed:
             self.trouble = self.mixed
-            self.known.set()
         elif chosen := self._choice.choose(clusters, self._named, asked_s, time.monotonic()):
             self.current = ShardMap(cluster_id=chosen)
             self._is_decided = True
@@ -147,7 +132,7 @@ class AsyncMapWatch:
             self._is_decided = None in answers
         return self._is_decided
 
-    async def _cluster_of(self, address: str, failures: list[tuple[str, str]]) -> str | None:
+    async def _cluster_of(self, address: str, failures: list[str]) -> str | None:
         """The id of a coordinator's cluster. Empty: it does not answer, or belongs to no cluster yet. None: its release
         reports no id."""
         try:
@@ -157,7 +142,7 @@ class AsyncMapWatch:
                 return str(leader.cluster_id)
             answer = await self._request(address, "GetShardMap", pb.GetShardMapRequest())  # earlier release
         except RpcError as error:
-            failures.append((error.certificate, f"the coordinator at {address} says {error}"))
+            failures.append(f"the coordinator at {address} says {error}")
             return "" if error.code in UNANSWERED else None
         return str(answer.state.cluster_id) or None
 
@@ -173,10 +158,8 @@ class AsyncMapWatch:
         reason = str(error)
         hint = ""
         if isinstance(error, RpcError):
-            self.certificate = error.certificate
             if error.code in (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED):
                 self.refusal = error.details
-                self.known.set()
             hint = error.trailers.get("x-leader-hint", "")
             reason = error.details if error.trailers.get("x-flotta-error") == OtherCluster.name else ""
         if reason and address not in self._logged:
@@ -187,7 +170,6 @@ class AsyncMapWatch:
     async def _ask(self, address: str) -> str | None:
         """Get the map from one coordinator. None: it answered. Otherwise the address of the leader, if it named one."""
         request = pb.GetShardMapRequest(if_version_gt=self.current.version, all_tables=True, tags=True)
-        asked_s = time.monotonic()
         try:
             answer = await self._request(address, "GetShardMap", request, cluster_metadata(self.current.cluster_id))
             if answer.HasField("state"):
@@ -197,7 +179,6 @@ class AsyncMapWatch:
             return self._note_failure(address, error, f"the coordinator at {address} says {error}")
         except OtherClusterMapError as error:
             return self._note_failure(address, error, f"{address}: {error}")
-        self.asked_s = asked_s
         self.refusal = ""
         return None
 
@@ -244,6 +225,5 @@ class AsyncMapWatch:
         before = self.current
         if following.version > before.version:
             self.current = following
-            self.known.set()
             if self._on_change is not None:
                 self._on_change(before, following)

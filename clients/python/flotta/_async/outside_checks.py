@@ -47,9 +47,7 @@ async def _read_cluster_id(connections: ClientConnections, attempts: Attempts) -
     if isinstance(connections, AsyncConnections):
         return await _ask_gateway(connections, attempts)
     # The transaction has the other kind of client, whose connections this thread cannot wait for.
-    access = connections.gateway_access()
-    assert access is not None  # a smart client is never compared
-    temporary = AsyncConnections.to_gateways(access)
+    temporary = AsyncConnections.to_gateways(connections.gateway_access())
     try:
         return await _ask_gateway(temporary, attempts)
     finally:

@@ -1,6 +1,6 @@
 """`get_all`: gets of several tables in one request.
 
-The tables are read one after the other where that request cannot serve: with a smart client, a gateway of 0.9.0 or
+The tables are read one after the other where that request cannot serve: with a gateway of 0.9.0 or
 older, more gets than a batch takes, or values that did not fit into the response.
 """
 
@@ -17,7 +17,6 @@ from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.kvdb.gateway_pb2 import GetResponse, Status
 
 from flotta._async.calls import BATCH_ITEMS, AsyncCalls
-from flotta._async.gateways import AsyncGateways
 from flotta._async.handles import AsyncTableHandle, calls_of_view
 from flotta._async.sessions import AsyncSession
 from flotta._core import arguments
@@ -130,7 +129,7 @@ async def _read_together(
     if not 0 < len(gets) <= BATCH_ITEMS:
         return unsent
     cluster = gets[0].calls.cluster
-    if not isinstance(cluster, AsyncGateways) or time.monotonic() < cluster.get_all_unknown_until_s:
+    if time.monotonic() < cluster.get_all_unknown_until_s:
         return unsent
     keys = [(get.table, get.key) for get in gets]
     flow = "/".join(sorted({table for table, _ in keys}))  # a table that is down delays only the calls that need it

@@ -1,5 +1,5 @@
 """Turns the `GetRequest`, `PutRequest` and `DeleteRequest` of KvDB into requests for storage nodes, and refuses invalid
-ones. Flotta's clients send the same messages. Smart clients use this module, and gateways for the requests that their
+ones. Flotta's clients send the same messages. Gateways use this module for the requests that their
 native router leaves to Python. Pure.
 
 Most gets and puts have only a key and a value. A fast path handles them first, since looking at unset fields takes most

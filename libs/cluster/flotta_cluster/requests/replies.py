@@ -1,4 +1,4 @@
-"""Turns replies of storage nodes to gets, puts and deletes into KvDB's responses. Smart clients use it, and gateways
+"""Turns replies of storage nodes to gets, puts and deletes into KvDB's responses. Gateways use it
 for the requests that their native router leaves to Python. Pure.
 
 As in KvDB, the field `status` of the response has the outcome of the request, also a failure.

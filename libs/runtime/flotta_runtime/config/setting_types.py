@@ -5,13 +5,21 @@ from __future__ import annotations
 import urllib.parse
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final
 
 from flotta_cluster.times import format_duration, parse_duration
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from flotta_runtime.config.addresses import check_address, check_id, shown
 from flotta_runtime.config.sizes import parse_size
+
+HIDDEN: Final = "hidden"  # marks a field that the help and the reference omit
+
+
+def _only_native(text: str) -> str:
+    if text != "native":
+        raise ValueError("this setting was removed, and every port uses the native server: remove it")
+    return text
 
 
 def _listen(text: str) -> str:
@@ -89,7 +97,7 @@ def _http_url(text: str) -> str:
 
 OptionalUrl = Annotated[Annotated[str, AfterValidator(_http_url)] | None, BeforeValidator(_blank_is_unset)]
 OptionalName = Annotated[str | None, BeforeValidator(_blank_is_unset)]
-Transport = Literal["native", "grpcio"]
+Transport = Annotated[str, AfterValidator(_only_native), HIDDEN]
 DurationMs = Annotated[int, Field(ge=1, le=86_400_000)]
 SizeBytes = Annotated[int, Field(ge=1), SIZE]
 """Whole bytes, or with a unit: `512MiB`."""

@@ -267,12 +267,7 @@ class GrpcSettings(TokenSettings):
     listen: ListenAddress = Field(
         default="0.0.0.0:0", description="host:port of the gRPC server; port 0 picks a free one."
     )
-    transport: Transport = Field(
-        default="native",
-        description="Implementation of a gateway's gRPC port: `native`, or `grpcio`, the slower reference. Other "
-        "services, and the port of `regatta_listen`, are always native.",
-        json_schema_extra=env("FLOTTA_TRANSPORT"),
-    )
+    transport: Transport = Field(default="native", json_schema_extra=env("FLOTTA_TRANSPORT"))
     http_listen: ListenAddress | None = Field(
         default=None,
         description="host:port for /livez, /readyz and /metrics; unset: the host of `listen`, with its port + 10000.",

@@ -153,7 +153,9 @@ def _parser(cls: type[Settings]) -> argparse.ArgumentParser:
         help="TOML file with settings; keys are the flag names, with _ instead of -",
     )
     parser.add_argument("--print-config", action="store_true", help="print the effective settings and exit")
-    for name in timer_names(cls):  # so that `validate` can say why they are refused
+    for name in (
+        cls.model_fields.keys() - settable_fields(cls).keys()
+    ):  # so that `validate` can say why they are refused
         parser.add_argument(flag(name), dest=name, help=argparse.SUPPRESS)
     for name, info in settable_fields(cls).items():
         text = f"{info.description or ''} [{default_text(info)}; {', '.join(variables(cls, name))}]".replace("%", "%%")

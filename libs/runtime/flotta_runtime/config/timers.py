@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 from pydantic.fields import FieldInfo
 
-from flotta_runtime.config.setting_types import DurationMs
+from flotta_runtime.config.setting_types import HIDDEN, DurationMs
 
 if TYPE_CHECKING:
     from flotta_runtime.config.settings import Settings
@@ -26,7 +26,11 @@ def timer_names(cls: type[Settings]) -> list[str]:
 
 def settable_fields(cls: type[Settings]) -> dict[str, FieldInfo]:
     """The settings that operators see."""
-    return {name: info for name, info in cls.model_fields.items() if TIMER not in info.metadata}
+    return {
+        name: info
+        for name, info in cls.model_fields.items()
+        if TIMER not in info.metadata and HIDDEN not in info.metadata
+    }
 
 
 def timers_of_tests(cls: type[Settings], environ: Mapping[str, str]) -> dict[str, str]:

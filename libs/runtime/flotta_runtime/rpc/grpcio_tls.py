@@ -1,15 +1,14 @@
-"""Opens grpcio channels and ports with the TLS of this process."""
+"""Opens grpcio channels with the TLS of this process."""
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Sequence
 from typing import Any
 
 import grpc
 import grpc.aio
 
-from flotta_runtime.tls.process_tls import Tls, TlsContent
+from flotta_runtime.tls.process_tls import Tls
 
 
 def open_channel(tls: Tls | None, address: str, options: Sequence[tuple[str, Any]]) -> grpc.aio.Channel:
@@ -34,28 +33,3 @@ def _client_credentials(tls: Tls) -> grpc.ChannelCredentials:
 def _name_options(tls: Tls) -> list[tuple[str, Any]]:
     name = tls.files.server_name
     return [("grpc.ssl_target_name_override", name), ("grpc.default_authority", name)] if name else []
-
-
-def server_credentials(tls: Tls) -> grpc.ServerCredentials:
-    """Each new connection uses the current certificates."""
-    given = tls.content
-    lock = threading.Lock()
-
-    def replaced() -> Any:
-        """grpc calls this for each new connection, in its own threads. It must return None while nothing changed: a new
-        configuration for each of many simultaneous handshakes crashes grpc."""
-        nonlocal given
-        with lock:
-            if given is tls.content:
-                return None
-            given = tls.content
-            return _server_configuration(given)
-
-    credentials: grpc.ServerCredentials = grpc.dynamic_ssl_server_credentials(
-        _server_configuration(given), replaced, bool(given.client_ca)
-    )
-    return credentials
-
-
-def _server_configuration(content: TlsContent) -> Any:
-    return grpc.ssl_server_certificate_configuration([(content.key, content.cert)], content.client_ca or None)

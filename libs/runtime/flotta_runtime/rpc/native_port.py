@@ -1,4 +1,4 @@
-"""A gRPC port on the native server, with the same handlers as on grpcio.
+"""A gRPC port on the native server, for handlers with the interface of grpcio.
 
 Every turn of the event loop takes what has arrived, up to a limit, except for the simple requests that the fast path
 answers. Calls of turn services go to these as one group. Every other call gets a task and a context

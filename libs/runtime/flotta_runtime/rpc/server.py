@@ -28,14 +28,12 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from flotta_runtime.config.addresses import join_address, split_address
-from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.monitoring.metrics import Metrics
 from flotta_runtime.network.connection_check import connection_problem
 from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.process import fatal
 from flotta_runtime.release import release
 from flotta_runtime.rpc.call_metrics import CallMetrics
-from flotta_runtime.rpc.grpcio_port import GrpcioPort
 from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.rpc.handlers import HandlerWrapper, StreamLimit
 from flotta_runtime.rpc.reflection_pool import ReflectionPool
@@ -75,24 +73,6 @@ def described(servicer: object) -> tuple[type, ServiceDescriptor]:
     base = next(kind for kind in type(servicer).__mro__ if kind.__module__.endswith("_pb2_grpc"))
     messages = import_module(base.__module__.removesuffix("_grpc"))
     return base, messages.DESCRIPTOR.services_by_name[base.__name__.removesuffix("Servicer")]
-
-
-def server_options() -> list[tuple[str, Any]]:
-    return [
-        ("grpc.so_reuseport", 0),
-        ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-        ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
-        ("grpc.max_metadata_size", METADATA_BYTES_MAX),
-        # Clients may ping at any rate: one behind a NAT must not get GOAWAY too_many_pings.
-        ("grpc.keepalive_permit_without_calls", 1),
-        ("grpc.http2.min_ping_interval_without_data_ms", 1_000),
-        ("grpc.http2.max_ping_strikes", 0),
-        # Detects a client that left without closing its connection.
-        ("grpc.keepalive_time_ms", 30_000),
-        ("grpc.keepalive_timeout_ms", 10_000),
-        ("grpc.http2.ping_timeout_ms", 10_000),  # for the library's own pings; the default is a minute
-        ("grpc.http2.max_pings_without_data", 0),
-    ]
 
 
 def client_options() -> list[tuple[str, Any]]:
@@ -275,7 +255,7 @@ class GrpcServer:
     def __init__(
         self,
         services: Sequence[GrpcService],
-        port: GrpcioPort | NativePort,
+        port: NativePort,
         listen: str,
         *,
         access: Access,
@@ -320,13 +300,12 @@ class GrpcServer:
         return self.port
 
     async def share(self, port: int) -> None:
-        """After `start`, also serve a port that other processes share, on the same host. Native transport only."""
-        assert not isinstance(self._port, GrpcioPort)
+        """After `start`, also serve a port that other processes share, on the same host."""
         await self._port.share(join_address(split_address(self.listen)[0], port))
 
     def unread_bytes(self) -> int:
-        """Bytes of replies that clients have not read yet. grpcio does not report them, so there this is 0."""
-        return 0 if isinstance(self._port, GrpcioPort) else self._port.unread_bytes()
+        """Bytes of replies that clients have not read yet."""
+        return self._port.unread_bytes()
 
     async def set_serving(self, service: str, *, serving: bool) -> None:
         """Set the health of one service; "" is the whole server."""
@@ -350,7 +329,7 @@ class GrpcServer:
 class _WrappingServer:
     """Replaces a grpc.aio.Server while a service adds its methods, and wraps them."""
 
-    def __init__(self, port: GrpcioPort | NativePort, wrapper: HandlerWrapper, *, lasting: bool = False) -> None:
+    def __init__(self, port: NativePort, wrapper: HandlerWrapper, *, lasting: bool = False) -> None:
         self._port = port
         self._wrapper = wrapper
         self._lasting = lasting
@@ -374,7 +353,6 @@ def build_server(
     *,
     listen: str,
     token: str | Access,
-    transport: Transport = "native",
     metrics: Metrics | None = None,
     tls: Tls | None = None,
     value_bytes_max: int = 0,
@@ -395,7 +373,6 @@ def build_server(
     metrics of another port of the process, to count both together. `on_fatal` gets an InvariantError (or another
     non-Exception) of a handler; by default it ends the process. If `tls` has a certificate, the port uses TLS.
 
-    These apply to the native transport only:
     - The mode of `tls` may let the port accept plaintext, too.
     - `request_bytes_max`: above this sum of open requests the server answers RESOURCE_EXHAUSTED.
     - `turn_services` serve their methods instead of the servicer that also has them.
@@ -405,40 +382,33 @@ def build_server(
     - `turns` is shared with the service's other parts, so that they all work in the same turn.
     - `value_bytes_max` is named in the error for a message that is too long, unless it is 0.
     """
+    from flotta_runtime.rpc.native_port import PIPELINE, NativePort  # clients of this module need no native package
+
     access = token if isinstance(token, Access) else Access(token)
     if metrics is not None and calls is None:
         calls = CallMetrics(metrics)
-    port: GrpcioPort | NativePort
-    native_services: tuple[str, ...] = ()
-    if transport == "native":
-        from flotta_runtime.rpc.native_port import PIPELINE, NativePort
-
-        if has_pipeline:
-            native_services = (PIPELINE,)
-
-        port = NativePort(
-            limits={
-                "message_bytes_max": MESSAGE_BYTES_MAX,
-                "value_bytes_max": value_bytes_max,
-                "metadata_bytes_max": METADATA_BYTES_MAX,
-                "calls_max": calls_max,
-                "request_bytes_max": request_bytes_max,
-                "reply_bytes_max": REQUEST_BYTES_MAX,
-                "receive_window_bytes": RECEIVE_WINDOW_BYTES,
-            },
-            access=access,
-            tls=tls,
-            turn_services=turn_services,
-            links=links,
-            fast_path=fast_path,
-            has_pipeline=has_pipeline,
-            turns=turns,
-            metrics=metrics,
-            calls=calls,
-            on_fatal=on_fatal,
-        )
-    else:
-        port = GrpcioPort(server_options(), calls_max, tls)
+    native_services = (PIPELINE,) if has_pipeline else ()
+    port = NativePort(
+        limits={
+            "message_bytes_max": MESSAGE_BYTES_MAX,
+            "value_bytes_max": value_bytes_max,
+            "metadata_bytes_max": METADATA_BYTES_MAX,
+            "calls_max": calls_max,
+            "request_bytes_max": request_bytes_max,
+            "reply_bytes_max": REQUEST_BYTES_MAX,
+            "receive_window_bytes": RECEIVE_WINDOW_BYTES,
+        },
+        access=access,
+        tls=tls,
+        turn_services=turn_services,
+        links=links,
+        fast_path=fast_path,
+        has_pipeline=has_pipeline,
+        turns=turns,
+        metrics=metrics,
+        calls=calls,
+        on_fatal=on_fatal,
+    )
     return GrpcServer(
         services, port, listen, access=access, calls=calls, on_fatal=on_fatal, native_services=native_services
     )

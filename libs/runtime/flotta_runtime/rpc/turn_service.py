@@ -1,8 +1,7 @@
 """Interface for unary methods that handle all calls of one turn of the event loop together.
 
 A `TurnService` gets its calls of a turn in one `take`, except for those that the fast path answers. It answers each
-through a `Replier` at any later time. There is no coroutine, context object or parsing per call. Only the native
-transport uses it. On grpcio the ordinary servicer serves the same methods, so every turn service needs one, too.
+through a `Replier` at any later time. There is no coroutine, context object or parsing per call.
 
 The server guarantees:
 - Each call given to `take` is either answered by the service or named in `ended`. An answer to a call that has ended
@@ -96,7 +95,7 @@ PARK: Final[ContextVar[Callable[[], None] | None]] = ContextVar("park", default=
 
 
 def park_call() -> None:
-    """Like `Replier.park`, for the unary call that the current task serves. Only the native transport needs it."""
+    """Like `Replier.park`, for the unary call that the current task serves."""
     if (park := PARK.get()) is not None:
         park()
 

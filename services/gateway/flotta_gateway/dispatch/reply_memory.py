@@ -31,7 +31,7 @@ class ReplyMemory:
     """The memory budget for replies that clients have not read yet.
 
     `port_bytes` returns the unread bytes of a native port. A reply counts once for each receiver, even if they share
-    it, because grpcio and compression copy it.
+    it, because the port and compression copy it.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -62,7 +62,7 @@ class ReplyMemory:
     def admit_answer(self, size: int) -> None:
         """Count the answer that the current task is about to return. Raises RateLimited if there is no capacity.
 
-        With grpcio the task ends when the client has read the answer, and otherwise when the native port has it."""
+        The task ends when the native port has the answer."""
         if size <= TINY_BYTES:
             return
         self.require(size)

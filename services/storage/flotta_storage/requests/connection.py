@@ -1,4 +1,4 @@
-"""Replies that wait to be sent: a `Connection` for each link of a gateway, and for each stream of a smart client.
+"""Replies that wait to be sent: a `Connection` for each link of a gateway, and for each gRPC stream of requests.
 
 The native code sends its own replies to plain puts, and short ones to plain reads. Invariants:
 - Replies give back what their requests took of the budget. They count in it themselves until they are sent or about to

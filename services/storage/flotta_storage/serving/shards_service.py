@@ -1,4 +1,4 @@
-"""flotta.storage.v1.Shards over gRPC: streams of requests from smart clients, and calls of other nodes and of
+"""flotta.storage.v1.Shards over gRPC: streams of requests from 0.10.0's smart clients, and calls of other nodes and of
 operators.
 
 Invariants of a stream:
@@ -38,7 +38,7 @@ GREETING = (("x-flotta-accepted", "1"),)
 
 
 class _FrameStream:
-    """One stream of a smart client, or of an earlier release's gateway: a task that reads and one that writes."""
+    """One stream of requests: a task that reads and one that writes."""
 
     def __init__(self, handler: Handler, connections: Connections, context: grpc.aio.ServicerContext[Any, Any]) -> None:
         self._handler = handler
@@ -75,7 +75,7 @@ class _FrameStream:
 
 
 class ShardsService(ShardsServicer):
-    """The gRPC service of a storage node, for smart clients and other processes of the cluster.
+    """The gRPC service of a storage node, for other processes of the cluster.
 
     There is no `backend` before the node serves. Until then, `MembershipOf` answers `known=False`, and all other
     requests are refused as UNAVAILABLE.

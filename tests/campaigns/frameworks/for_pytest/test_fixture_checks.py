@@ -12,7 +12,7 @@ from flotta import primatomic
 from flotta.command_line import endpoints
 
 client, async_client, explicit = flotta.Client(), flotta.AsyncClient(), flotta.Client(os.environ["FLOTTA_URL"])
-smart, primatomic_client = flotta.Client.smart(internal_token="of-the-real-cluster"), primatomic.Client()
+primatomic_client = primatomic.Client()
 table = client.table("default", str)
 assert table.get("account").value == "real"  # it is connected before the first test
 
@@ -28,9 +28,8 @@ def wider_fixture():
 def test_earlier_clients_use_the_test_server(wider_fixture, flotta_client, monkeypatch, run):
     monkeypatch.undo()
     table.put("table", "test")
-    smart.put("smart", "test")
     asyncio.run(async_client.put("async", "test"))
-    assert [row.key for row in flotta_client.scan()] == [b"async", b"smart", b"table"]
+    assert [row.key for row in flotta_client.scan()] == [b"async", b"table"]
     primatomic_client.create_namespace("shop")
     assert primatomic_client.list_keys("shop") == []
     primatomic_client.put_key("shop", "key", b"test")

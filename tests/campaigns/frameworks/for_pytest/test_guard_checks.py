@@ -39,7 +39,6 @@ def take_lock():
 CALLS = {
     "async": lambda: asyncio.run(flotta.AsyncClient(OTHER).get("a")),
     "failover": lambda: flotta.Client(os.environ["FLOTTA_GATEWAY"], OTHER).get("a"),
-    "smart": lambda: flotta.Client.smart(OTHER, internal_token="token").get("a"),
     "watch": lambda: flotta.Client(OTHER).watch().__enter__(),
     "lock": take_lock,
     "primatomic": lambda: primatomic.Client(endpoint=OTHER).list_keys("shop"),

@@ -94,28 +94,26 @@ class GatewayProcess(ClusterNode):
     async def main(self, loop: SimLoop) -> None:
         supervisor = await supervised("gateway", self)
         links = SimLinks(self.cluster.wires, self)
-        is_native = self.number % 2 == 1  # the others are as with grpcio
-        way = PlainWay(self.settings, links, self.clock, self.world.transcript.count) if is_native else None
+        way = PlainWay(self.settings, links, self.clock, self.world.transcript.count)
         core = GatewayCore(
             self.settings,
             supervisor,
             self.dial(),
-            way or links,
+            way,
             lambda _: b"",
             self.clock,
             self.rng.random,
             _Uncounted(),
-            router=way.router if way is not None else None,
+            router=way.router,
             dial_source=self.dial_source(),
         )
         for face in core.faces:
             self.server.allow(face.rules, core.credentials)
             for add, servicer, _ in face.services:
                 add(servicer, self.server)
-        if way is not None:
-            core.fast_path.now_us = way.now_us
-            turn_services = [turns for face in core.faces for turns in face.native_handlers]
-            way.serve(self.server, turn_services, {name: one for face in core.faces for _, one, name in face.services})
+        core.fast_path.now_us = way.now_us
+        turn_services = [turns for face in core.faces for turns in face.native_handlers]
+        way.serve(self.server, turn_services, {name: one for face in core.faces for _, one, name in face.services})
         self.maps = core.maps
         self.node_links = core.links
         self.faces = core.faces

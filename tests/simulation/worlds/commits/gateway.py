@@ -103,7 +103,7 @@ class CommitGateway:
 
     async def serve(self, stub: Any, method: str, request: Any, timeout_s: float) -> Any:
         answer, (age_ms, attempts) = None, (0, ())
-        if stub is CrossShardStub and method in ROUTED_METHODS and self.world.is_native:
+        if stub is CrossShardStub and method in ROUTED_METHODS:
             answer, (age_ms, attempts) = await self._router.commit(method, request, timeout_s)
         if answer is None:
             context = SimpleNamespace(time_remaining=lambda: timeout_s - age_ms / 1000, router_attempts=attempts)

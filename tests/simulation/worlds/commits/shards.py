@@ -90,7 +90,7 @@ class ReshapedShards:
         **header: int,
     ) -> PlacedShard:
         name = shard_name(table_id, index)
-        flags = {"has_timed_ids": self._world.is_native, "has_indexes": has_indexes}
+        flags = {"has_timed_ids": True, "has_indexes": has_indexes}
         rows = [*rows, *new_shard_rows(name, table_id, index, shard_count, **flags)]
         machine = Machine.create(SimEngine(0), "shard", REGISTRY, members=Members((VOTER,)), rows=rows, **header)
         self.all.append(shard := PlacedShard(node, Replica(name, group, VOTER, machine), table_id, index))

@@ -11,7 +11,7 @@ from unittest.mock import patch
 from flotta_cluster.shard_map import ShardMap
 from flotta_proto.flotta.storage_pb2 import DECIDE, DECIDE_QUERIED, FINISH, PREPARE, PREPARE_QUERIED
 from flotta_sim.checkers import LivenessViolation
-from flotta_sim.clock import US_PER_S, Scheduler, stream
+from flotta_sim.clock import US_PER_S, Scheduler
 from flotta_sim.outsider import Outsider
 from flotta_sim.transcript import Transcript
 from flotta_storage.cross_shard import recovery
@@ -46,7 +46,6 @@ class CommitSite:
         self.focus = focus
         self.scheduler = Scheduler()
         self.transcript = Transcript(self.scheduler, echo=echo)
-        self.is_native = stream(seed, "commit/native").random() < 0.5  # gateways and shards use their fast paths
         self.delays = Delays(rng, self.transcript, focus)
         self.loop = Outsider(self.scheduler, 1).loop
         self.nodes: dict[str, CommitNode] = {}

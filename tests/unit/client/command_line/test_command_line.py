@@ -24,7 +24,6 @@ from flotta_proto.kvdb import coordinator_pb2 as cp
 from flotta_proto.kvdb import coordinator_pb2_grpc as cp_grpc
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb import gateway_pb2_grpc as gw_grpc
-from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.rpc.server import GrpcServer, build_server
 from flotta_runtime.security.method_access import RULES, Access
 from typer.testing import CliRunner
@@ -431,10 +430,9 @@ async def test_status_shows_coordinator_notes(flotta_cli: Run, ready_gateway: Gr
         await cluster.stop()
 
 
-@pytest.mark.parametrize("transport", ["native", "grpcio"])
-async def test_status_shows_gateway_notes(flotta_cli: Run, transport: Transport) -> None:
+async def test_status_shows_gateway_notes(flotta_cli: Run) -> None:
     cluster = await FakeCluster().start(nodes=2, shards=2)
-    gateway = build_server([], listen="127.0.0.1:0", token="t", transport=transport)
+    gateway = build_server([], listen="127.0.0.1:0", token="t")
     gateway.report(REMARK, "it may have missed revocations")
     address = f"127.0.0.1:{await gateway.start()}"
     try:

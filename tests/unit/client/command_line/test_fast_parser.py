@@ -44,7 +44,6 @@ def test_key_commands_import_only_what_they_need(words: tuple[str, ...], tmp_pat
     assert not imported & SLOW
     ours = {name for name in imported if name.startswith("flotta.")}
     assert not ours & {
-        "flotta._async.leaders",
         "flotta._core.fixtures.isolation",
         "flotta._sync",
         "flotta.command_line.admin_api",

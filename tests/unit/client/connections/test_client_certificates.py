@@ -48,9 +48,6 @@ async def test_clients_report_an_expired_certificate(authority: Authority, ended
     async with AsyncClient(ended, tls=files, timeout_ms=500) as client:
         with pytest.raises(CertificateError, match=THEIRS):
             await client.put("key", "value")
-    async with AsyncClient.smart(ended, internal_token="t", tls=files, timeout_ms=1_000) as client:
-        with pytest.raises(CertificateError, match=THEIRS):
-            await client.get("key")
 
 
 async def test_without_cryptography_errors_lack_only_the_date(

@@ -9,14 +9,12 @@ from types import SimpleNamespace
 
 import flotta
 import pytest
-from flotta import AsyncClient, Client, Get, Put
+from flotta import AsyncClient, Client, Put
 from flotta._async import channels
 from flotta.transport.calls import Kind, Rpc
 from flotta_proto.kvdb import gateway_pb2 as gw
 from grpc import StatusCode
 
-from tests.harness.gateway.fake_cluster import FakeCluster
-from tests.harness.gateway.fake_node import TOKEN
 from tests.harness.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -28,17 +26,6 @@ CALLS = {
     "scan": lambda client: list(client.scan()),
     "batch": lambda client: client.batch([Put("k", "v")]),
 }
-
-
-@pytest.fixture
-async def cluster():
-    cluster = await FakeCluster().start(nodes=1, shards=1)
-    yield cluster
-    await cluster.stop()
-
-
-def smart(kind, cluster):
-    return kind.smart(cluster.coordinator.address, internal_token=TOKEN, timeout_ms=120_000)
 
 
 async def ended(call):
@@ -91,32 +78,7 @@ async def test_a_write_in_doubt_stays_in_doubt(gateway):
     assert gateway.rows[b"k"].value == b"v"
 
 
-async def test_a_write_in_doubt_stays_in_doubt_without_a_gateway(cluster):
-    (node,) = cluster.nodes
-    node.fault = lambda _: "apply-and-die"
-    client = smart(AsyncClient, cluster)
-    call = asyncio.create_task(client.batch([Put("k", "v"), Get("other")], return_errors=True))
-    await until(lambda: node.seen)
-    await node.kill()
-    await client.close()
-    written, read = await ended(call)
-    assert isinstance(written, flotta.OutcomeUnknownError)
-    assert isinstance(read, flotta.FlottaError)
-
-
-async def test_close_interrupts_the_wait_for_the_first_map(cluster):
-    cluster.coordinator.hang = True
-    client = smart(AsyncClient, cluster)
-    call = asyncio.create_task(client.get("k"))
-    await until(lambda: cluster.coordinator.asked)
-    await client.close()
-    result = await ended(call)
-    assert isinstance(result, flotta.UnavailableError)
-    assert "the client is closed" in str(result)
-
-
-@pytest.mark.parametrize("way", ["gateway", "smart"])
-async def test_calls_racing_with_close_raise_flotta_errors(gateway, cluster, way):
+async def test_calls_racing_with_close_raise_flotta_errors(gateway):
     """Whatever moment of a call the end falls into."""
     events = []
 
@@ -130,7 +92,7 @@ async def test_calls_racing_with_close_raise_flotta_errors(gateway, cluster, way
             events.append(error)
 
     for _ in range(10):
-        client = Client(gateway.address) if way == "gateway" else smart(Client, cluster)
+        client = Client(gateway.address)
         begun = threading.Barrier(5)
         threads = [asyncio.to_thread(call_on, client, name, begun) for name in ("get", "put") * 2]
         calling = asyncio.gather(*threads)

@@ -11,8 +11,6 @@ from flotta_proto.flotta.txn_pb2 import OpenResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from tests.harness.client.fake_gateway import FakeGateway
-from tests.harness.gateway.fake_cluster import FakeCluster
-from tests.harness.gateway.fake_node import TOKEN
 from tests.harness.loop_thread import LoopThread
 
 
@@ -23,14 +21,6 @@ def gateway():
         gateway = loop.run(FakeGateway().start())
         yield gateway
         loop.run(gateway.kill())
-
-
-@pytest.fixture
-def cluster():
-    with LoopThread() as loop:
-        cluster = loop.run(FakeCluster().start(nodes=1, shards=1))
-        yield cluster
-        loop.run(cluster.stop())
 
 
 def test_one_client_serves_two_event_loops(gateway):
@@ -66,16 +56,6 @@ def test_sockets_of_closed_loops_do_not_wait_for_the_garbage_collector(gateway, 
         with asyncio.Runner(loop_factory=new_loop) as runner:
             runner.run(use())
     assert [connection._wire.socket.fileno() >= 0 for connection in connections] == [False, False, True]
-
-
-def test_one_smart_client_serves_two_event_loops(cluster):
-    client = AsyncClient.smart(cluster.coordinator.address, internal_token=TOKEN, timeout_ms=5_000)
-
-    async def use(value):
-        await client.put("k", value)
-        return (await client.get("k")).value
-
-    assert [asyncio.run(use("1")), asyncio.run(use("2"))] == [b"1", b"2"]
 
 
 def test_ping_reports_whether_a_gateway_is_reachable():

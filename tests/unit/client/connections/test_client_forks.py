@@ -10,8 +10,6 @@ from flotta_runtime.tls.process_tls import Tls
 from tests.harness.client.fake_gateway import FakeGateway
 from tests.harness.client.fake_pipeline import FakePipeline
 from tests.harness.client.fake_watches import FakeWatches
-from tests.harness.gateway.fake_cluster import FakeCluster
-from tests.harness.gateway.fake_node import TOKEN
 from tests.harness.loop_thread import LoopThread
 from tests.harness.network.certificates import Authority
 
@@ -221,21 +219,6 @@ def test_children_connect_during_parent_handshake_without_the_key_file(tmp_path)
             run(program, gateway.address, *map(str, (files.ca_file, files.cert_file, files.key_file)))
         finally:
             loop.run(gateway.kill())
-
-
-def test_a_smart_client_works_in_a_child():
-    program = """
-        with Client.smart(sys.argv[1], internal_token=sys.argv[2], timeout_ms=30_000) as client:
-            client.put("k", "parent")
-            in_child(lambda: (client.put("k", "child"), client.close()))
-            assert client.get("k").value == b"child"
-    """
-    with LoopThread() as loop:
-        cluster = loop.run(FakeCluster().start(nodes=1, shards=1))
-        try:
-            run(program, cluster.coordinator.address, TOKEN)
-        finally:
-            loop.run(cluster.stop())
 
 
 def test_broken_connection_does_not_raise_sigpipe(gateway):

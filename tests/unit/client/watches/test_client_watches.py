@@ -280,10 +280,6 @@ async def test_misuse_is_explained(client: AsyncClient, watches: FakeWatches) ->
         client.watch(present=1)  # type: ignore[arg-type]
     with pytest.raises(flotta.InvalidArgumentError, match="prefix is 5"):
         client.watch(5)  # type: ignore[arg-type]
-    async with AsyncClient.smart("127.0.0.1:1", internal_token="t") as smart:
-        with pytest.raises(flotta.InvalidArgumentError, match="a smart client supports only"):
-            async with smart.watch():
-                pass
     assert not watches.seen
 
 

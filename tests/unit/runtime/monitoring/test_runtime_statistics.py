@@ -80,12 +80,11 @@ def test_a_recorder_measures_what_it_watches_and_its_process() -> None:
     assert list(samples["loop_delay_ms"]) == [0]
 
 
-@pytest.mark.parametrize("transport", ["native", "grpcio"])
 async def test_only_cluster_processes_can_read_statistics(transport: Transport) -> None:
     recorder = StatsRecorder(ManualClock())
     recorder.watch(lambda _: {"unknown": nan, "known": 7})
     recorder.record()
-    server = build_server([service_of(recorder)], listen="127.0.0.1:0", token="t", transport=transport)
+    server = build_server([service_of(recorder)], listen="127.0.0.1:0", token="t")
     port = await server.start()
     connection = channel(f"127.0.0.1:{port}", "t")
     read: Any = FiguresStub(connection.grpc).Read

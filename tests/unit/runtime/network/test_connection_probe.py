@@ -15,9 +15,8 @@ from tests.harness.waiting import until
 PONG = b"\0\0\x08\x06\x01\0\0\0\0" + bytes(8)
 
 
-@pytest.mark.parametrize("transport", ["native", "grpcio"])
-async def test_working_port_passes(transport):
-    server = build_server([], listen="127.0.0.1:0", token="t", transport=transport)
+async def test_working_port_passes():
+    server = build_server([], listen="127.0.0.1:0", token="t")
     address = f"127.0.0.1:{await server.start()}"
     try:
         assert await asyncio.to_thread(probe_connection, None, address, 30) is None

@@ -12,7 +12,6 @@ import pytest
 from flotta_cluster import errors, grpc_errors
 from flotta_cluster.error_info import ErrorReason
 from flotta_proto.kvdb import coordinator_pb2, coordinator_pb2_grpc, kvstore_pb2, kvstore_pb2_grpc
-from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.errors import InvariantError, StartupError
 from flotta_runtime.monitoring.metrics import Metrics
 from flotta_runtime.rpc import server as server_module
@@ -28,7 +27,6 @@ from tests.harness.refusals import has_reason
 
 pytestmark = pytest.mark.slow
 
-TRANSPORTS: tuple[Transport, ...] = ("grpcio", "native")
 RAISES: dict[bytes, Exception] = {
     b"not-leader": errors.NotLeader("h:1", shard_id="shard-1"),
     b"leader-unknown": errors.NotLeader(),
@@ -74,8 +72,7 @@ class Coordinator(coordinator_pb2_grpc.CoordinatorServicer):
 
 
 class Running:
-    def __init__(self, transport: Transport) -> None:
-        self.transport = transport
+    def __init__(self) -> None:
         self.metrics = Metrics("unit", "n")
         self.fatal: list[BaseException] = []
         self.server: GrpcServer = build_server(
@@ -89,7 +86,6 @@ class Running:
             ],
             listen=free_address(),
             token="the-token",
-            transport=transport,
             metrics=self.metrics,
             on_fatal=self.fatal.append,
         )
@@ -115,9 +111,9 @@ class Running:
         )
 
 
-@pytest.fixture(params=TRANSPORTS)
-async def running(request: pytest.FixtureRequest) -> AsyncIterator[Running]:
-    made = Running(request.param)
+@pytest.fixture
+async def running() -> AsyncIterator[Running]:
+    made = Running()
     port = await made.server.start()
     made.channel = channel(f"127.0.0.1:{port}", "the-token")
     yield made
@@ -282,10 +278,9 @@ async def refusal(watch: Any) -> str | None:
     return None
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
-async def test_health_watches_have_their_own_limit(transport: Transport, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_health_watches_have_their_own_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_module, "LASTING_MAX", 2)
-    made = Running(transport)
+    made = Running()
     made.channel = channel(f"127.0.0.1:{await made.server.start()}", "the-token")
     stub = health_pb2_grpc.HealthStub(made.channel.grpc)
     request = health_pb2.HealthCheckRequest()
@@ -335,7 +330,7 @@ async def test_reflection_in_both_versions(running: Running, service: str) -> No
 
 
 async def test_a_second_server_on_the_port_fails_loudly(running: Running) -> None:
-    second = build_server([], listen=f"127.0.0.1:{running.server.port}", token="t", transport=running.transport)
+    second = build_server([], listen=f"127.0.0.1:{running.server.port}", token="t")
     with pytest.raises(StartupError, match=f"127.0.0.1:{running.server.port}"):
         await second.start()
     await second.stop(0)

@@ -1,4 +1,4 @@
-"""What handlers may rely on, whichever transport carries their calls."""
+"""What handlers may rely on in the server that carries their calls."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import grpc
 import grpc.aio
 import pytest
 from flotta_cluster import errors
-from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.errors import InvariantError
 from flotta_runtime.monitoring.metrics import Metrics
 from flotta_runtime.rpc.server import GrpcServer, build_server, client_options
@@ -58,14 +57,8 @@ class Served:
         return self.metrics.registry.get_sample_value("grpc_server_handled_total", labels)
 
 
-@pytest.fixture(params=["grpcio", "native"])
-def transport(request: pytest.FixtureRequest) -> Transport:
-    chosen: Transport = request.param
-    return chosen
-
-
 @pytest.fixture
-async def serve(transport: Transport) -> AsyncIterator[Serve]:
+async def serve() -> AsyncIterator[Serve]:
     running: list[Served] = []
 
     async def start(**methods: tuple[Kind, Any]) -> Served:
@@ -74,7 +67,6 @@ async def serve(transport: Transport) -> AsyncIterator[Serve]:
             [service(methods)],
             listen=free_address(),
             token=open_to_all("t", *methods),
-            transport=transport,
             metrics=metrics,
             on_fatal=fatal.append,
         )

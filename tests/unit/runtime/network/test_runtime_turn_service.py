@@ -69,7 +69,6 @@ async def serve() -> AsyncIterator[Serve]:
             [service({"Plain": (UNARY, plain), "Fast": (UNARY, plain), "Other": (UNARY, plain)})],
             listen="127.0.0.1:0",
             token=open_to_all("the-token", "Plain", "Fast", "Other", "More"),
-            transport="native",
             metrics=metrics,
             turn_services=services,
             turns=turns,

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.rpc.server import build_server
 from flotta_runtime.rpc.turn_service import Replier, TurnCall
 from flotta_runtime.security.method_access import Access, AllowedCaller
@@ -17,13 +16,12 @@ def test_new_method_is_protected_by_default() -> None:
     assert Access("t").caller_of("/kvdb.kvstore.KVService/DropEverything") is AllowedCaller.CLUSTER
 
 
-@pytest.mark.parametrize("transport", ["native", "grpcio"])
-async def test_server_refuses_a_service_without_a_rule(transport: Transport) -> None:
+async def test_server_refuses_a_service_without_a_rule() -> None:
     async def answer(request: bytes, context: Any) -> bytes:
         return request
 
     with pytest.raises(ValueError, match=r"/test\.Bytes/Get has no rule about who may call it"):
-        build_server([service({"Get": (UNARY, answer)})], listen="127.0.0.1:0", token="t", transport=transport)
+        build_server([service({"Get": (UNARY, answer)})], listen="127.0.0.1:0", token="t")
 
 
 def test_server_refuses_a_turn_service_without_a_rule() -> None:

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 from cryptography import x509
-from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.monitoring.metrics import Metrics
 from flotta_runtime.network.connection_check import connection_problem
 from flotta_runtime.rpc.grpcio_tls import open_channel
@@ -161,10 +160,7 @@ def test_link_certificate_error_is_stable_and_includes_a_date() -> None:
     )
 
 
-@pytest.mark.parametrize("transport", ["native", "grpcio"])
-async def test_refused_client_learns_which_certificate_is_at_fault(
-    authority: Authority, tmp_path: Path, transport: Transport
-) -> None:
+async def test_refused_client_learns_which_certificate_is_at_fault(authority: Authority, tmp_path: Path) -> None:
     good, ended, early = (
         authority.sign("good"),
         authority.sign("ended", begins=-9, ends=-1),
@@ -174,9 +170,7 @@ async def test_refused_client_learns_which_certificate_is_at_fault(
     gone.end()
 
     async def reason(server: Pair, client: Pair | None, signer: Authority = authority) -> str:
-        serving = build_server(
-            [], listen="127.0.0.1:0", token="t", transport=transport, tls=Tls(signer.files(server, mutual=True))
-        )
+        serving = build_server([], listen="127.0.0.1:0", token="t", tls=Tls(signer.files(server, mutual=True)))
         address = f"127.0.0.1:{await serving.start()}"
         tls = Tls(signer.files(client))
         try:

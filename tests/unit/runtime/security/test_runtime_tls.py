@@ -20,12 +20,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from flotta_proto.kvdb import kvstore_pb2, kvstore_pb2_grpc
-from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.config.settings import GrpcSettings
 from flotta_runtime.config.settings_load import SettingsError, load_settings
 from flotta_runtime.errors import StartupError
 from flotta_runtime.monitoring.metrics import Metrics
-from flotta_runtime.rpc.grpcio_tls import server_credentials
 from flotta_runtime.rpc.server import GrpcServer, build_server, channel
 from flotta_runtime.tls.native_tls import linked_tls
 from flotta_runtime.tls.process_tls import Tls, TlsContent, TlsError, TlsFiles, client_tls, tls_hint
@@ -45,12 +43,6 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 @pytest.fixture(scope="module")
 def untrusted_ca(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     return Authority(tmp_path_factory.mktemp("stranger"), "stranger-ca")
-
-
-@pytest.fixture(params=["grpcio", "native"])
-def transport(request: pytest.FixtureRequest) -> Transport:
-    chosen: Transport = request.param
-    return chosen
 
 
 @pytest.fixture
@@ -209,21 +201,6 @@ def test_importing_it_loads_neither_openssl_nor_grpc() -> None:
     assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == []
 
 
-def test_grpc_is_given_files_only_once_they_are_replaced(
-    authority: Authority, pair: Pair, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It asks before each handshake, and ends the process where it is given new ones for many at once."""
-    requests: list[Any] = []
-    monkeypatch.setattr(grpc, "dynamic_ssl_server_credentials", lambda first, fetch, demands: requests.append(fetch))
-    tls = Tls(TlsFiles(pair.cert, pair.key))
-    server_credentials(tls)
-    (fetch,) = requests
-    assert [fetch(), fetch()] == [None, None]
-    replace(pair, authority.sign("another"))
-    assert tls.refresh()
-    assert [fetch() is None, fetch() is None] == [False, True]
-
-
 def test_replacement_refused_by_a_consumer_is_not_applied(authority: Authority, pair: Pair) -> None:
     tls = Tls(authority.files(pair))
 
@@ -328,10 +305,10 @@ class KvStore(kvstore_pb2_grpc.KVServiceServicer):
         return kvstore_pb2.ValueResponse(value=request.key)
 
 
-async def serve(tls: Tls, transport: Transport) -> GrpcServer:
+async def serve(tls: Tls) -> GrpcServer:
     add = kvstore_pb2_grpc.add_KVServiceServicer_to_server
     services = [(add, KvStore(), "kvdb.kvstore.KVService")]
-    server = build_server(services, listen="127.0.0.1:0", token="t", tls=tls, transport=transport)
+    server = build_server(services, listen="127.0.0.1:0", token="t", tls=tls)
     await server.start()
     return server
 
@@ -350,9 +327,9 @@ async def get(port: int, files: TlsFiles | None) -> bytes | str:
 
 
 async def test_tls_port_serves_only_clients_that_trust_it(
-    authority: Authority, untrusted_ca: Authority, pair: Pair, transport: Transport
+    authority: Authority, untrusted_ca: Authority, pair: Pair
 ) -> None:
-    server = await serve(Tls(authority.files(pair)), transport)
+    server = await serve(Tls(authority.files(pair)))
     try:
         assert await get(server.port, authority.files(None)) == b"k"
         assert "CERTIFICATE_VERIFY_FAILED" in str(await get(server.port, untrusted_ca.files(None)))
@@ -362,9 +339,9 @@ async def test_tls_port_serves_only_clients_that_trust_it(
 
 
 async def test_mutual_tls_refuses_missing_or_untrusted_certificates(
-    authority: Authority, untrusted_ca: Authority, pair: Pair, transport: Transport
+    authority: Authority, untrusted_ca: Authority, pair: Pair
 ) -> None:
-    server = await serve(Tls(authority.files(pair, mutual=True)), transport)
+    server = await serve(Tls(authority.files(pair, mutual=True)))
     client, imposter = authority.sign("client"), untrusted_ca.sign("client")
     try:
         assert await get(server.port, authority.files(client)) == b"k"
@@ -375,9 +352,9 @@ async def test_mutual_tls_refuses_missing_or_untrusted_certificates(
         await server.stop(0)
 
 
-async def test_expected_server_name_is_configurable(authority: Authority, pair: Pair, transport: Transport) -> None:
+async def test_expected_server_name_is_configurable(authority: Authority, pair: Pair) -> None:
     replace(pair, authority.sign("named", "DNS:kv.internal"))
-    server = await serve(Tls(authority.files(pair)), transport)
+    server = await serve(Tls(authority.files(pair)))
     try:
         assert await get(server.port, authority.files(None, server_name="kv.internal")) == b"k"
         assert isinstance(await get(server.port, authority.files(None)), str)
@@ -386,14 +363,14 @@ async def test_expected_server_name_is_configurable(authority: Authority, pair: 
 
 
 async def test_new_connections_use_replaced_files_and_old_ones_survive(
-    authority: Authority, untrusted_ca: Authority, pair: Pair, tmp_path: Path, transport: Transport
+    authority: Authority, untrusted_ca: Authority, pair: Pair, tmp_path: Path
 ) -> None:
     """A different CA: new connections must trust it, and existing ones are unaffected."""
     ca = tmp_path / "ca.pem"
     ca.write_bytes(authority.cert.read_bytes())
     files = TlsFiles(pair.cert, pair.key, ca, ca)
     tls = Tls(files)
-    server = await serve(tls, transport)
+    server = await serve(tls)
     connection = channel(f"127.0.0.1:{server.port}", "t", tls=tls)
     request = kvstore_pb2.KeyRequest(key=b"k")
     try:

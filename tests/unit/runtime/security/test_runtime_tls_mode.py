@@ -102,8 +102,6 @@ def test_only_a_port_with_optional_tls_has_a_notice(files):
 def test_a_mode_that_cannot_work_is_refused(files):
     with pytest.raises(ValueError, match="tls_mode allow has no effect without TLS files"):
         GatewaySettings(internal_token="token", tls_mode="allow")
-    with pytest.raises(ValueError, match="tls_mode prefer needs transport native"):
-        GatewaySettings(internal_token="token", tls_mode="prefer", transport="grpcio", **settings(files))
 
 
 @pytest.mark.parametrize(("mode", "scheme"), [("allow", "http"), ("prefer", "https"), ("require", "https")])

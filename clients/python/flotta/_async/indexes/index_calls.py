@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.indexes.definitions import is_extended, statuses_in
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import indexes_pb2 as pb
@@ -66,15 +65,10 @@ async def list_statuses(calls: AsyncCalls, attempts: Attempts) -> dict[str, pb.I
 
 
 async def list_definitions(calls: AsyncCalls, attempts: Attempts) -> list[IndexDefinition]:
-    """From the shard map of a gateway, or of a smart client."""
-    cluster = calls.cluster
-    if hasattr(cluster, "map"):
-        await cluster.ping(attempts)
-        routes = cluster.map.current.table(calls.table or DEFAULT_TABLE)
-        return [] if routes is None or routes.options is None else list(routes.options.indexes)
+    """From the shard map of a gateway."""
     request = pb.ListIndexesRequest(table=calls.table, definitions_only=True)
     with nothing_written():
-        listed: Any = await cluster.exchange(_METHODS["List"], request, attempts, outlasts_overload=True)
+        listed: Any = await calls.cluster.exchange(_METHODS["List"], request, attempts, outlasts_overload=True)
     return [status.index for status in statuses_in(listed)]
 
 

@@ -1,4 +1,4 @@
-"""Decides when a request may be retried. Smart clients have further rules (`flotta._core.requests.routing`).
+"""Decides when a request may be retried.
 
 An attempt ends in one of three ways:
 

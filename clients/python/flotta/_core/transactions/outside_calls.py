@@ -170,15 +170,11 @@ def _is_same_cluster(of_transaction: ClientConnections, of_caller: ClientConnect
 
 
 def _disjoint_addresses(first: ClientConnections, second: ClientConnections) -> AddressPair | None:
-    """None if the clients share a gateway. A smart client has none, so it may be of any cluster."""
+    """None if the clients share a gateway."""
     if first is second:
         return None
-    first_access = first.gateway_access()
-    second_access = second.gateway_access()
-    if first_access is None or second_access is None:
-        return None
-    first_addresses = _normalized(first_access.addresses)
-    second_addresses = _normalized(second_access.addresses)
+    first_addresses = _normalized(first.gateway_access().addresses)
+    second_addresses = _normalized(second.gateway_access().addresses)
     return (first_addresses, second_addresses) if first_addresses.isdisjoint(second_addresses) else None
 
 

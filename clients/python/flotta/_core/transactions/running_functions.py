@@ -21,7 +21,7 @@ class ClientConnections(Protocol):
     is_of_adapter: bool
     is_same_cluster: dict[AddressPair, bool]
 
-    def gateway_access(self) -> GatewayAccess | None: ...
+    def gateway_access(self) -> GatewayAccess: ...
 
 
 class OpenTransaction:

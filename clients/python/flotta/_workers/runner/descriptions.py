@@ -24,7 +24,6 @@ from flotta._hooks.registry import HOOKS
 from flotta._sync.calls import Calls
 from flotta._sync.queues import queues as sync_queues
 from flotta._workers.messages import ClientSpec, HandlerSpec, Ready, TlsSpec, TokenFileSpec
-from flotta._workers.options import LoadError
 
 
 def calls_of(handler: JobHandler) -> Calls | AsyncCalls:
@@ -42,7 +41,8 @@ def spec_of(handler: JobHandler) -> QueueSpec:
 def list_clients(handlers: list[JobHandler]) -> list[GatewayAccess]:
     """By `client_index`."""
     clients: list[GatewayAccess] = []
-    for access in map(_access_of, handlers):
+    for handler in handlers:
+        access = calls_of(handler).connections.gateway_access()
         if access not in clients:
             clients.append(access)
     return clients
@@ -50,7 +50,10 @@ def list_clients(handlers: list[JobHandler]) -> list[GatewayAccess]:
 
 def describe_application(handlers: list[JobHandler]) -> Ready:
     clients = list_clients(handlers)
-    specs = [_describe_handler(handler, clients.index(_access_of(handler))) for handler in handlers]
+    specs = [
+        _describe_handler(handler, clients.index(calls_of(handler).connections.gateway_access()))
+        for handler in handlers
+    ]
     ready = Ready(list(map(_describe_client, clients)), specs, bool(HOOKS.dead), list_unpooled_databases())
     pickled = io.BytesIO()
     _PlainPickler(pickled).dump(ready)
@@ -75,13 +78,6 @@ class _PlainPickler(pickle.Pickler):
         if isinstance(value, float):
             return float, (float(value),)
         return NotImplemented
-
-
-def _access_of(handler: JobHandler) -> GatewayAccess:
-    access = calls_of(handler).connections.gateway_access()
-    if access is None:
-        raise LoadError(f"queue {handler.queue.name!r} belongs to a smart client, but queues need a gateway")
-    return access
 
 
 def _describe_handler(handler: JobHandler, client_index: int) -> HandlerSpec:

@@ -20,7 +20,6 @@ from flotta_proto.flotta.storage_pb2 import TAKE, Operation, Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.rpc.turn_service import Replier, TurnCall
 from flotta_runtime.security.credentials import ALL_ALLOWED
-from google.protobuf.message import Message
 
 from flotta_gateway.dispatch.call import Respond
 from flotta_gateway.dispatch.node_call import RequestCalls
@@ -157,11 +156,6 @@ class QueueHandlers(TableHandlers):
         self._is_stopping = True
         for call in list(self._waiting.values()):
             call.end_wait()
-
-    async def _serve(self, method: int, request: Message, context: Any) -> Message:
-        response = await super()._serve(method, request, context)
-        self._gateway.watches.memory.admit_answer(response.ByteSize())  # grpcio does not count its unread replies
-        return response
 
     def _end_forbidden(self) -> None:
         """A job that such a take won would lose an attempt without having run."""

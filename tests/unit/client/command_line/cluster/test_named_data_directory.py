@@ -6,7 +6,6 @@ import json
 import os
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 import flotta
 import pytest
@@ -37,11 +36,9 @@ def refusals(environ: Mapping[str, str], monkeypatch: pytest.MonkeyPatch) -> dic
         monkeypatch.delenv(variable)
     for variable, value in environ.items():
         monkeypatch.setenv(variable, value)
-    makers: dict[str, Any] = {"sdk": flotta.Client, "smart": lambda: flotta.Client.smart(internal_token="t")}
-    for name, make in makers.items():
-        with pytest.raises(flotta.InvalidArgumentError) as wrong:
-            make()
-        found[name] = str(wrong.value)
+    with pytest.raises(flotta.InvalidArgumentError) as wrong:
+        flotta.Client()
+    found["sdk"] = str(wrong.value)
     with pytest.raises(InvalidArgument) as unnamed:
         LockClient()
     return found | {"locks": str(unnamed.value)}
