@@ -26,7 +26,7 @@ class Collected(NamedTuple):
 
 @dataclass
 class Collector:
-    """What has arrived at `endpoint`. It is answered with `status`."""
+    """Records the requests that arrive at `endpoint`, and answers them with `status`."""
 
     endpoint: str = ""
     status: int = 200

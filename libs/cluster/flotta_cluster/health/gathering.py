@@ -41,7 +41,7 @@ Among = Callable[[str, Sequence[str]], bool]
 
 
 class GatheredAnswers(NamedTuple):
-    """What the coordinators and gateways of a cluster said about themselves at one moment."""
+    """The reports of a cluster's coordinators and gateways about themselves, at one moment."""
 
     coordinators: CoordinatorAnswers
     named: Sequence[GatewayAnswer]  # the gateways that must work

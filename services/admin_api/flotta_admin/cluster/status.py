@@ -56,7 +56,7 @@ ADVICE: Final = AddressAdvice(
 
 @dataclass(frozen=True, slots=True)
 class ProcessAnswers:
-    """What the processes of a cluster said about themselves at one moment."""
+    """The reports of a cluster's processes about themselves, at one moment."""
 
     gathered: GatheredAnswers
     nodes: Mapping[str, bool]
@@ -179,7 +179,7 @@ class StatusReader:
 
 
 def _overview_of(view: CountedMap, answers: ProcessAnswers) -> Overview:
-    """What `flotta status` reports, without the rows of shards."""
+    """The report of `flotta status`, without the rows of shards."""
     gathered = answers.gathered
     state = with_notices(view, answers)
     overview = gathered.overview(state, view.survey, ADVICE, answers.probed, is_served=answers.is_served)

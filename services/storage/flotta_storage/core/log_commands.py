@@ -10,7 +10,7 @@ from flotta_replica.api import VectorHandler
 
 
 class Effect(enum.Flag):
-    """What a command may do besides changing rows. The first four reach Rust as generated code.
+    """The possible effects of a command besides changing rows. The first four reach Rust as generated code.
 
     The Raft host answers puts before earlier entries are applied, so a missing effect can acknowledge a wrong result.
     `CHANGES_SHARD` is always safe, but each such entry takes its shard off the fast path until it is applied."""

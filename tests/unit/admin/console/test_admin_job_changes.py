@@ -46,13 +46,14 @@ class FakeQueue:
         self.before_commit: Callable[[int], None] = lambda _: None
         self.options = pb.TableOptions()
 
-    async def queue_shard(self, *_: object) -> ListQueuesResponse:
-        return ListQueuesResponse(time_ms=1)
-
     async def send(self, _: str, method: Method, request: Any, *, is_write: bool) -> Any:
-        answer = {"Scan": self._scan, "Batch": self._batch, "Commit": self._commit}[method.path.rpartition("/")[2]]
+        answers = {"List": self._list, "Scan": self._scan, "Batch": self._batch, "Commit": self._commit}
+        answer = answers[method.path.rpartition("/")[2]]
         assert is_write == (answer == self._commit)
         return method.parse(answer(request).SerializeToString())
+
+    def _list(self, _: object) -> ListQueuesResponse:
+        return ListQueuesResponse(status=OK, time_ms=1)
 
     def _scan(self, request: bytes) -> ScanResponse:
         scan = kv_tables_pb2.ScanRequest.FromString(request).scan

@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.errors import InvalidArgument, ServiceError
 from flotta_cluster.queue_rows import QueueKeys
-from flotta_cluster.queues.limits import fence_txn, limit_txn, parse_change
+from flotta_cluster.queues.limits import LimitChange, fence_txn, limit_txn, parse_change
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits.transactions import commit
@@ -23,12 +23,17 @@ async def change_limits(calls: AsyncCalls, queue: str, attempts: Attempts, **set
         change = parse_change(**settings)
     except InvalidArgument as error:
         raise InvalidArgumentError(error.message) from None
+    await with_table(calls, attempts, partial(store_limits, calls, queue, change, attempts))
+
+
+async def store_limits(calls: AsyncCalls, queue: str, change: LimitChange, attempts: Attempts) -> None:
+    """The table must exist, and have tags."""
     await refuse_mirror(calls, queue, attempts)
     keys = QueueKeys(queue)
-    await with_table(calls, attempts, partial(commit, calls, limit_txn(keys, change), attempts))
+    await commit(calls, limit_txn(keys, change), attempts)
     if not change.restricts:
         return
     try:
         await commit(calls, fence_txn(keys), attempts)
-    except FlottaError as error:
+    except (FlottaError, ServiceError) as error:  # the admin service's transport raises the latter
         raise OutcomeUnknownError(f"the setting is stored, but takes in flight may still ignore it: {error}") from error

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from functools import partial
 
+from flotta_cluster.error_info import ErrorReason
 from flotta_proto.flotta import queue_stats_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async.calls import AsyncCalls
-from flotta._async.queues.queue_calls import with_table
 from flotta._core.messages import raise_unless_read
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
@@ -45,12 +45,13 @@ async def read_queue_time_ms(calls: AsyncCalls, name: str, timeout_ms: Duration 
 
 
 async def refuse_mirror(calls: AsyncCalls, name: str, attempts: Attempts) -> None:
-    """Call this before changing a queue's schedules or limits. It creates the table if necessary."""
+    """Call this before changing a queue's schedules or limits."""
     with nothing_written():
-        page = await with_table(calls, attempts, partial(_probe_shard, calls, name, attempts))
+        page = await _probe_shard(calls, name, attempts)
     if page.is_mirror:
         raise PreconditionFailedError(
-            f"table {calls.table} is a mirror: use groups, schedules and limits of queues at its source, or promote it"
+            f"table {calls.table} is a mirror: change the schedules and limits of queues at its source, or promote it",
+            reason=ErrorReason.IS_MIRROR,
         )
 
 

@@ -85,7 +85,6 @@ async def remove_schedule(calls: AsyncCalls, spec: QueueSpec, key: bytes, timeou
     attempts = calls.attempts(timeout_ms)
     txn = Txn(compares=[Compare(key=key, target=Compare.EXISTS)], success=[Step(delete=DeleteStep(key=key))])
     with suppress(NoTableError):
-        await read_rows(calls, [key], attempts)  # so that a missing table is not created
         await refuse_mirror(calls, spec.name, attempts)
         response = await commit(calls, txn, attempts)
         return response.succeeded

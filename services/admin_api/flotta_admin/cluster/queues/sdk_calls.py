@@ -1,21 +1,22 @@
-"""Lets the SDK list and change jobs, with the caller's token. `KeyClient` sends its requests, and fails over."""
+"""Lets the SDK read and change queues, with the caller's token. `KeyClient` sends its requests, and fails over."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final, NamedTuple
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
 from flotta._async.gateways import AsyncGateways
+from flotta._async.queues.queue_stats import read_queue_time_ms
 from flotta._core.requests.attempts import Attempts
 from flotta.errors import FlottaError
 from flotta.transport.methods import Method
-from flotta_cluster.queue_rows import QueueKeys
+from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.queue_rows import QueueKeys, queue_name_fault
 
 from flotta_admin.cluster.key_client import REQUEST_S, KeyClient, as_service_error, new_request_id
-from flotta_admin.cluster.queues.limits import check_queue_name
 
 STEP_MS: Final = 3 * REQUEST_S * 1000  # a step has several requests, which `KeyClient` limits
 
@@ -30,21 +31,30 @@ class OpenQueue(NamedTuple):
     keys: QueueKeys
     now_ms: int
 
-    @contextmanager
-    def sdk_calls(self) -> Iterator[AsyncCalls]:
-        """They share nothing with other callers. The SDK's errors leave the block as ServiceErrors."""
-        connections = AsyncConnections(lambda: _Gateways(self.client, self.token))
-        try:
-            yield AsyncCalls(connections, STEP_MS, ids=None, table=self.table)
-        except FlottaError as error:
-            raise as_service_error(error) from error
+    def sdk_calls(self) -> AbstractContextManager[AsyncCalls]:
+        return _sdk_calls(self.client, self.token, self.table)
 
 
-async def open_queue(client: KeyClient, token: str, table: str, name: str, own_time_ms: int) -> OpenQueue:
-    """Open a queue at the time of its shard, or at `own_time_ms` if the shard's release reports none."""
+async def open_queue(client: KeyClient, token: str, table: str, name: str) -> OpenQueue:
     check_queue_name(name)
-    shard = await client.queue_shard(token, table, name)
-    return OpenQueue(client, token, table, name, QueueKeys(name), shard.time_ms or own_time_ms)
+    with _sdk_calls(client, token, table) as calls:
+        now_ms = await read_queue_time_ms(calls, name, None)
+    return OpenQueue(client, token, table, name, QueueKeys(name), now_ms)
+
+
+def check_queue_name(name: str) -> None:
+    if fault := queue_name_fault(name):
+        raise InvalidArgument(f"queue {fault}")
+
+
+@contextmanager
+def _sdk_calls(client: KeyClient, token: str, table: str) -> Iterator[AsyncCalls]:
+    """Yield calls that share nothing with other callers. The SDK's errors leave the block as ServiceErrors."""
+    connections = AsyncConnections(lambda: _Gateways(client, token))
+    try:
+        yield AsyncCalls(connections, STEP_MS, ids=None, table=table)
+    except FlottaError as error:
+        raise as_service_error(error) from error
 
 
 class _Gateways(AsyncGateways):

@@ -16,8 +16,8 @@ from flotta_proto.flotta.queue_stats_pb2 import QueueCounts
 from starlette.responses import Response
 
 from flotta_admin.cluster.queues.job_changes import BulkChange, BulkProgress, change_jobs, redrive_job
-from flotta_admin.cluster.queues.limits import change_limits, check_queue_name
-from flotta_admin.cluster.queues.sdk_calls import OpenQueue, open_queue
+from flotta_admin.cluster.queues.limits import change_limits
+from flotta_admin.cluster.queues.sdk_calls import OpenQueue, check_queue_name, open_queue
 from flotta_admin.console.forms import same_text
 from flotta_admin.console.key_display import link, sentence
 from flotta_admin.console.visits import ConsoleContext, SignedIn, Visit, form_of
@@ -160,7 +160,7 @@ def _add_bulk_routes(routes: APIRouter, parts: ConsoleContext, action: _Action) 
 
 
 async def _open_for_change(parts: ConsoleContext, visit: Visit, table: str, name: str) -> OpenQueue:
-    queue = await open_queue(parts.context.keys, visit.viewer.token, table, name, parts.context.clock.wall_ms())
+    queue = await open_queue(parts.context.keys, visit.viewer.token, table, name)
     await _check_writable(parts, table)
     return queue
 

@@ -16,11 +16,11 @@ from flotta_proto.flotta.queue_stats_pb2 import ListQueuesResponse, QueueCounts
 from flotta_proto.flotta.queues_pb2 import Marker
 from starlette.responses import Response
 
+from flotta_admin.cluster.key_client import KeyClient
 from flotta_admin.cluster.queues.consumers import ConsumerPage, read_consumers
 from flotta_admin.cluster.queues.job_pages import read_job_page
-from flotta_admin.cluster.queues.limits import check_queue_name
 from flotta_admin.cluster.queues.schedules import ScheduleSummary, read_schedules
-from flotta_admin.cluster.queues.sdk_calls import OpenQueue, open_queue
+from flotta_admin.cluster.queues.sdk_calls import OpenQueue, check_queue_name, open_queue
 from flotta_admin.console.job_display import short_error
 from flotta_admin.console.key_display import link, needs_token, sentence
 from flotta_admin.console.task_names import TaskNames
@@ -98,61 +98,6 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     client = parts.context.keys
     task_names = TaskNames()
 
-    async def list_all_tables(visit: Visit, listing: _Listing, after: str) -> None:
-        """The first queues of each table whose name follows `after`. A table that fails does not hide the others."""
-        token = visit.viewer.token
-        if listing.name:
-            check_queue_name(listing.name)
-        readable = await client.tables(token)
-        listing.tables_hidden = readable.are_others_hidden
-        tables = sorted(table for table in readable.for_queues if table > after)
-        shown = tables[:TABLES]
-        counts = [client.queues(token, table, listing.name, count_max=COUNT_MAX) for table in shown]
-        problems = []
-        for table, listed in zip(shown, await asyncio.gather(*counts, return_exceptions=True), strict=True):
-            if isinstance(listed, ServiceError):
-                problems.append(f"The queues of table {table} are missing. {sentence(listed)}")
-            elif isinstance(listed, BaseException):
-                raise listed
-            else:
-                listing.add(table, listed)
-                if listed.next_page_token:
-                    listing.longer.append(table)
-        listing.problem = " ".join(problems)
-        listing.needs_token = visit.viewer.has_key and not token and (listing.tables_hidden or not tables)
-        if len(tables) > TABLES:
-            following = link("queues", name=listing.name, having=listing.having, after=shown[-1])
-            listing.pages = PageLinks(following=following)
-
-    async def list_table(visit: Visit, listing: _Listing, page: str) -> None:
-        listed = await client.queues(visit.viewer.token, listing.table, "", parse_page_token(page), COUNT_MAX)
-        listing.add(listing.table, listed)
-        first_page = link("queues", table=listing.table, having=listing.having)
-        listing.pages = page_links(first_page, visit.request.query_params, listed.next_page_token)
-
-    async def list_jobs(visit: Visit, listing: _Listing, shown: _Jobs, page: str) -> None:
-        token = visit.viewer.token
-        after = parse_page_token(page)
-        queue = await open_queue(client, token, listing.table, listing.name, parts.context.clock.wall_ms())
-        listing.add(listing.table, await client.queues(token, listing.table, listing.name, count_max=COUNT_MAX))
-        if not listing.queues:
-            return
-        denial = await parts.write_denial(visit.viewer, listing.table)
-        shown.read_only = sentence(denial) if denial else await why_read_only(parts, listing.table)
-        if any(counts.schedules for _, counts in listing.queues):
-            shown.schedules = await read_schedules(queue, SCHEDULES)
-        if any(counts.consumers or counts.partial for _, counts in listing.queues):
-            shown.workers = await read_consumers(queue, WORKERS)
-        job_page = await read_job_page(queue, shown.state, after, JOBS)
-        names = await task_names.read(queue, list(job_page.markers))
-        shown.jobs = [
-            _describe_job(queue, row, shown.state, names.get(job_id), job_page.groups.get(job_id, ""))
-            for job_id, row in job_page.markers.items()
-        ]
-        shown.is_partial = job_page.is_partial
-        first_page = link("queues", table=listing.table, name=listing.name, state=shown.state)
-        listing.pages = page_links(first_page, visit.request.query_params, job_page.next_position)
-
     @routes.get("/queues")
     async def queues(
         visit: SignedIn,
@@ -169,15 +114,76 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         shown = _Jobs(state)
         try:
             if is_one_queue:
-                await list_jobs(visit, listing, shown, page)
+                await _list_jobs(parts, task_names, visit, listing, shown, page)
             elif table:
-                await list_table(visit, listing, page)
+                await _list_table(client, visit, listing, page)
             else:
-                await list_all_tables(visit, listing, after)
+                await _list_all_tables(client, visit, listing, after)
         except ServiceError as error:
             listing.fail(visit, error)
         template = "queue.html" if is_one_queue else "queues.html"
         return visit.show(template, link=link, **vars(listing), **vars(shown))
+
+
+async def _list_all_tables(client: KeyClient, visit: Visit, listing: _Listing, after: str) -> None:
+    """The first queues of each table whose name follows `after`. A table that fails does not hide the others."""
+    token = visit.viewer.token
+    if listing.name:
+        check_queue_name(listing.name)
+    readable = await client.tables(token)
+    listing.tables_hidden = readable.are_others_hidden
+    tables = sorted(table for table in readable.for_queues if table > after)
+    shown = tables[:TABLES]
+    counts = [client.queues(token, table, listing.name, count_max=COUNT_MAX) for table in shown]
+    problems = []
+    for table, listed in zip(shown, await asyncio.gather(*counts, return_exceptions=True), strict=True):
+        if isinstance(listed, ServiceError):
+            problems.append(f"The queues of table {table} are missing. {sentence(listed)}")
+        elif isinstance(listed, BaseException):
+            raise listed
+        else:
+            listing.add(table, listed)
+            if listed.next_page_token:
+                listing.longer.append(table)
+    listing.problem = " ".join(problems)
+    listing.needs_token = visit.viewer.has_key and not token and (listing.tables_hidden or not tables)
+    if len(tables) > TABLES:
+        following = link("queues", name=listing.name, having=listing.having, after=shown[-1])
+        listing.pages = PageLinks(following=following)
+
+
+async def _list_table(client: KeyClient, visit: Visit, listing: _Listing, page: str) -> None:
+    listed = await client.queues(visit.viewer.token, listing.table, "", parse_page_token(page), COUNT_MAX)
+    listing.add(listing.table, listed)
+    first_page = link("queues", table=listing.table, having=listing.having)
+    listing.pages = page_links(first_page, visit.request.query_params, listed.next_page_token)
+
+
+async def _list_jobs(
+    parts: ConsoleContext, task_names: TaskNames, visit: Visit, listing: _Listing, shown: _Jobs, page: str
+) -> None:
+    client = parts.context.keys
+    token = visit.viewer.token
+    after = parse_page_token(page)
+    queue = await open_queue(client, token, listing.table, listing.name)
+    listing.add(listing.table, await client.queues(token, listing.table, listing.name, count_max=COUNT_MAX))
+    if not listing.queues:
+        return
+    denial = await parts.write_denial(visit.viewer, listing.table)
+    shown.read_only = sentence(denial) if denial else await why_read_only(parts, listing.table)
+    if any(counts.schedules for _, counts in listing.queues):
+        shown.schedules = await read_schedules(queue, SCHEDULES)
+    if any(counts.consumers or counts.partial for _, counts in listing.queues):
+        shown.workers = await read_consumers(queue, WORKERS)
+    job_page = await read_job_page(queue, shown.state, after, JOBS)
+    names = await task_names.read(queue, list(job_page.markers))
+    shown.jobs = [
+        _describe_job(queue, row, shown.state, names.get(job_id), job_page.groups.get(job_id, ""))
+        for job_id, row in job_page.markers.items()
+    ]
+    shown.is_partial = job_page.is_partial
+    first_page = link("queues", table=listing.table, name=listing.name, state=shown.state)
+    listing.pages = page_links(first_page, visit.request.query_params, job_page.next_position)
 
 
 def _describe_job(queue: OpenQueue, row: Entry, state: JobState, task: str | None, group: str) -> ShownJob:
