@@ -14,6 +14,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from version import RELEASE, ROOT, all_sources, digest, native_digest
 
+FEATURES = "libs/cluster/flotta_cluster/features.py"
 UNRELEASED = "## Unreleased\n"
 NUMBER = re.compile(r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)")
 MENTIONS = {
@@ -50,12 +51,24 @@ def dated(changelog: str, number: str, day: str) -> str:
     return f"{before}{UNRELEASED}\n## {number} - {day}\n{after}"
 
 
+def check_floor(number: str, features: str) -> None:
+    """Raises ValueError unless a minor release has the one before it as its floor. `features`: the text of FEATURES."""
+    is_patch = parts(number)[:2] == parts(RELEASE)[:2]
+    major, minor, _ = parts(RELEASE)
+    if not is_patch and f'FLOOR_RELEASE: Final = "{major}.{minor}.' not in features:
+        raise ValueError(
+            f"the floor is older than {major}.{minor}.0: set FLOOR_RELEASE and FLOOR in {FEATURES} to that release and "
+            "its level, and delete the features up to that level"
+        )
+
+
 def main() -> int:
     number = sys.argv[1] if len(sys.argv) == 2 else ""
     changelog = (ROOT / "CHANGELOG.md").read_text()
     try:
         if not NUMBER.fullmatch(number) or parts(number) <= parts(RELEASE):
             raise ValueError(f"VERSION is {number!r}; it must be three numbers such as 1.2.3, and above {RELEASE}")
+        check_floor(number, (ROOT / FEATURES).read_text())
         changelog = dated(changelog, number, f"{datetime.now(UTC):%Y-%m-%d}")
     except ValueError as error:
         print(f"error: {error}", file=sys.stderr)

@@ -18,6 +18,7 @@ import tempfile
 from pathlib import Path
 from random import Random
 
+from tests.releases import stored_formats
 from tests.releases.recording import release_coordinators as coordinators
 from tests.releases.recording import release_database as database
 from tests.releases.recording import release_protos as protos
@@ -65,6 +66,9 @@ def main() -> None:
     path = folder / f"proto{protos.SUFFIX}"
     if not path.exists():
         protos.write_fields(path)
+    path = folder / stored_formats.RELEASED.name
+    if not path.exists():
+        path.write_text("".join(f"{element}\n" for element in sorted(stored_formats.elements())))
 
 
 def print_summary(path: Path, log: RecordedLog | coordinators.CoordinatorLog) -> None:

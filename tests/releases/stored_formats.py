@@ -1,7 +1,7 @@
 """Lists the elements of all formats that the running release can store in a cluster's directories and archive.
 
-`logs/v0.9.0/stored-formats.txt` has those of the last release that could not hold an upgrade, and `stored_formats.txt`
-all later ones. `tests/integration/storage/test_held_formats.py` compares them with what a held cluster stores.
+`stored-formats.txt` in the previous release's folder of `logs` has those of that release, and `stored_formats.txt` all
+later ones. `tests/integration/storage/test_held_formats.py` compares them with what a held cluster stores.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from flotta_backup.format import names
+from flotta_cluster.features import FLOOR_RELEASE
 from flotta_cluster.tables import namespace_rows
 from flotta_coordinator import rows
 from flotta_coordinator.core.state import ClusterState
@@ -26,7 +27,7 @@ from flotta_server import records
 from flotta_storage import command_registry
 from flotta_storage.core import keys
 
-RELEASED = Path(__file__).parent / "logs/v0.9.0/stored-formats.txt"
+RELEASED = Path(__file__).parent / f"logs/v{FLOOR_RELEASE}/stored-formats.txt"
 LATER = Path(__file__).with_name("stored_formats.txt")
 READABLE = "readable:"
 ARCHIVE = "archive:"

@@ -11,7 +11,12 @@ Invariant: the level of a released feature never changes. A new feature gets a l
 from __future__ import annotations
 
 import enum
+import re
 from typing import Final
+
+# The floor: the previous release, and its level. `make release` requires that it is raised after each minor release.
+FLOOR_RELEASE: Final = "0.10.0"
+FLOOR: Final = 35
 
 
 @enum.unique
@@ -101,10 +106,27 @@ class Feature(enum.Enum):
         self.label = label
 
 
-UNRECORDED_LEVEL: Final = Feature.ALL_FACTORS.level
-"""The level in use of a cluster or data directory that records none: that of the last release without such records."""
-
-
 def waits_for_finish(label: str) -> str:
     """The message for a feature that this release has, but whose level the cluster does not use yet."""
     return f"the upgrade is not finished, so the cluster cannot use {label} yet: run `flotta upgrade finish`"
+
+
+def release_order(release: str) -> tuple[int, ...]:
+    """A sort key for versions. A build from changed sources, as `1.2.3+s52a814ec`, comes after its release. Text that
+    is no version comes first."""
+    match = re.match(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})(\+?)", release)
+    if match is None:
+        return ()
+    *numbers, plus = match.groups()
+    return (*map(int, numbers), len(plus))
+
+
+def is_below_floor(release: str) -> bool:
+    return release_order(release) < release_order(FLOOR_RELEASE)
+
+
+def below_floor_message(who: str) -> str:
+    return (
+        f"{who} runs a release before {FLOOR_RELEASE}, which cannot share a cluster with this one: upgrade it to "
+        f"{FLOOR_RELEASE} first, or stop it and start it with this release"
+    )

@@ -4,13 +4,16 @@ A process exits at a log entry that it does not know. So a release that adds a k
 a `Feature` with a higher level. A leader writes such entries only while every member has reported at least that level,
 learners included.
 
-Example: an entry comes with level 2. With the members 1, 2 and 3 the leader writes it once `least((1, 2, 3))` is 2 or
-more.
+Example: an entry comes with level 50. With the members 1, 2 and 3 the leader writes it once `least((1, 2, 3))` is 50
+or more.
 
 The reported levels are on disk, so that a restarted leader knows the level of a member that is offline.
 
 Coordinators and storage nodes have a second limit, the cluster's *level in use*. It rises only when an upgrade is
 finished, so until then the previous release can read all that they store.
+
+Invariant: no level here is below `FLOOR`, that of the previous release. Older processes are refused, and an older data
+directory is raised to it (`floor_check.py`).
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from flotta_cluster.features import UNRECORDED_LEVEL, Feature
+from flotta_cluster.features import FLOOR, Feature
 from flotta_runtime.logging import get_logger
 
 from flotta_consensus.identity import DataDirectory, IdentityError, Stored
@@ -27,7 +30,6 @@ from flotta_consensus.identity import DataDirectory, IdentityError, Stored
 LEVEL: Final = max(feature.level for feature in Feature)
 """The level of this release."""
 
-NOT_HEARD: Final = -1
 _DIGITS_MAX = 9
 
 
@@ -38,6 +40,22 @@ def refuse_newer(path: Path, stored: Stored) -> None:
             f"the upgrade of {path} to release level {stored.used_level} is finished, and this release has only level "
             f"{LEVEL}: install the newer release again"
         )
+
+
+def raise_to_floor(directory: DataDirectory) -> None:
+    """Mark an older directory, so that releases below the floor refuse it. Call `floor_check.check_peers` first.
+    IdentityError if the mark cannot be stored. A new directory gets its level from the cluster that it joins."""
+    stored = directory.stored
+    if stored.identity.cluster_id and stored.used_level < FLOOR:
+        try:
+            directory.store_levels(FLOOR, stored.held_level)
+        except OSError as error:
+            raise IdentityError(f"the release level cannot be stored in {directory.path}: {error.strerror}") from error
+
+
+def parse_level(reported: str) -> int:
+    """A peer of a release without levels has level 0."""
+    return int(reported) if reported.isascii() and reported.isdigit() and len(reported) <= _DIGITS_MAX else 0
 
 
 class DirectoryLevels:
@@ -56,10 +74,12 @@ class DirectoryLevels:
 
     @classmethod
     def open(cls, directory: DataDirectory, *, hold: bool) -> DirectoryLevels:
-        """IdentityError if a newer release has used the directory, or if the `hold` cannot be stored."""
+        """Raises the directory to the floor. IdentityError if a newer release has used it, or if its level or the
+        `hold` cannot be stored."""
         refuse_newer(directory.path, directory.stored)
+        raise_to_floor(directory)
         levels = cls(directory)
-        levels.used = directory.stored.used_level or UNRECORDED_LEVEL
+        levels.used = max(directory.stored.used_level, FLOOR)
         levels.held = directory.stored.held_level
         if hold and levels.used < LEVEL:
             try:
@@ -83,13 +103,13 @@ class DirectoryLevels:
             self._failure = str(error)
 
     def _raise(self, used: int, held: int) -> None:
-        if self._directory is None or (used <= self.used and held <= self.held):
+        if self._directory is None:
             return
-        used = max(used, self.used)
-        held = max(held, self.held)
-        self._directory.store_levels(used if used > UNRECORDED_LEVEL else 0, held)
-        self.used = used
-        self.held = held
+        stored = self._directory.stored
+        if used > stored.used_level or held > stored.held_level:
+            self._directory.store_levels(max(used, stored.used_level), max(held, stored.held_level))
+        self.used = max(used, self.used)
+        self.held = max(held, self.held)
 
 
 class PeerLevels:
@@ -100,20 +120,17 @@ class PeerLevels:
         self._reported: dict[int, tuple[str, int]] = {}
         self.limit = DirectoryLevels()  # of `least`
 
-    def heard(self, node_num: int, node_id: str, reported: str) -> int:
-        """Take the level that a peer reports, and return it. The caller stores it in the `PeerBook`, where `least`
-        finds it. A peer of a release without levels has level 0."""
-        level = int(reported) if reported.isascii() and reported.isdigit() and len(reported) <= _DIGITS_MAX else 0
+    def heard(self, node_num: int, node_id: str, level: int) -> None:
+        """Take the level that a peer reports. The caller stores it in the `PeerBook`, where `least` finds it."""
         self._reported[node_num] = (node_id, level)
-        return level
 
     def least(self, node_nums: Iterable[int]) -> int:
-        """The lowest level of these nodes, and of `limit`. NOT_HEARD if one of them has never reported any."""
+        """The lowest level of these nodes, and of `limit`. A node that has reported none counts as `FLOOR`. So does one
+        that last reported less: it cannot return with that release."""
         peers = self._directory.peers
         mine = self._directory.identity.node_num
-        levels = (LEVEL if node_num == mine else peers.level_of(node_num) for node_num in node_nums)
-        lowest = min((NOT_HEARD if level is None else level for level in levels), default=LEVEL)
-        return min(lowest, self.limit.used)
+        levels = (LEVEL if node_num == mine else peers.level_of(node_num) or 0 for node_num in node_nums)
+        return max(FLOOR, min((self.limit.used, *levels)))
 
     def by_name(self) -> dict[str, int]:
         """The level of this node, and of each node that has connected since the start, by node id."""

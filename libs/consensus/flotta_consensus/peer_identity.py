@@ -14,13 +14,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 import grpc
+from flotta_cluster.features import FLOOR, below_floor_message
 from flotta_proto.flotta import raft_pb2, raft_pb2_grpc
 from flotta_runtime.threads import to_thread
 from google.protobuf.message import DecodeError
 
 from flotta_consensus.core.starts import Start, StartError, make_start, parse_start
 from flotta_consensus.identity import DataDirectory, Identity, IdentityError
-from flotta_consensus.levels import LEVEL, PeerLevels
+from flotta_consensus.levels import LEVEL, PeerLevels, parse_level
 
 TOKEN_KEY = "x-kvdb-internal-token"
 _CLUSTER_KEY = "x-flotta-cluster-id"
@@ -186,12 +187,15 @@ class PeerGuard:
         sender = Identity(
             metadata.get(NODE_KEY, ""), metadata.get(_STORE_KEY, ""), metadata.get(_CLUSTER_KEY, ""), int(number)
         )
+        level = parse_level(metadata.get(_LEVEL_KEY, ""))
+        if level < FLOOR:
+            raise IdentityError(below_floor_message(sender.node_id or "a process"))
         await self._admit(sender)
         try:
             await self._admit_start(sender, parse_start(metadata.get(_START_KEY, "")), True)
         except StartError as error:
             raise IdentityError(str(error)) from error
-        level = self.levels.heard(sender.node_num, sender.node_id, metadata.get(_LEVEL_KEY, ""))
+        self.levels.heard(sender.node_num, sender.node_id, level)
         if self._directory.peers.level_of(sender.node_num) != level:
             async with self._recording:
                 await to_thread(self._directory.peers.update, sender.node_num, level=level)

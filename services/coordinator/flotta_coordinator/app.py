@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from flotta_cluster.features import Feature
 from flotta_cluster.health.cluster_finding import finding_of
 from flotta_cluster.health.kinds import DISK_FILLING, LOG_SYNC_HANGS, LOG_SYNCS_SLOW, PEERS_OUTDATED
 from flotta_cluster.health.process_findings import outdated_admins
+from flotta_consensus import floor_check
 from flotta_consensus.group_host import GroupHost
 from flotta_consensus.identity import IdentityError
 from flotta_consensus.levels import DirectoryLevels
@@ -33,6 +33,7 @@ from flotta_runtime.security.method_access import Access
 from flotta_runtime.security.token_file_watch import TokenFileWatch
 from flotta_runtime.stats.log_disk import LogDiskStats
 from flotta_runtime.stats.recorder import StatsRecorder
+from flotta_runtime.threads import to_thread
 from flotta_runtime.tls.certificate_times import CertificateTimes
 from flotta_runtime.web.server import HttpServer, status_server
 
@@ -85,9 +86,8 @@ from flotta_coordinator.settings import CoordinatorSettings
 from flotta_coordinator.size_totals import SizeMetrics
 from flotta_coordinator.stats import CoordinatorStats
 from flotta_coordinator.store import MetadataStore
+from flotta_coordinator.stored_nodes import SPACE, stored_node_addresses
 from flotta_coordinator.upgrades import Upgrades
-
-SPACE = "coordinator"
 
 
 class CoordinatorApp:
@@ -186,8 +186,8 @@ class CoordinatorApp:
         """Bind the ports and begin. Returns while a first start may still wait for the other coordinators."""
         self.node.open()
         try:
-            self._open_levels()
             self._coordinators.load()
+            await self._open_levels()
             services = self._services()
             waiting = tuple(
                 name for _, servicer, name in services if not isinstance(servicer, recovery_service.RecoveryService)
@@ -286,16 +286,19 @@ class CoordinatorApp:
         )
         return [service_of(servicer) for servicer in servicers]
 
-    def _open_levels(self) -> None:
+    async def _open_levels(self) -> None:
+        directory = self.node.directory
+        if floor_check.needs_check(directory.stored):
+            peers = (address for name, address in self._coordinators.members if name != self.settings.node_id)
+            nodes = await to_thread(stored_node_addresses, directory.path)
+            await self.node.check_floor((*peers, *self.settings.join, *nodes), has_holds=True)
         try:
-            self.member.stored_levels = DirectoryLevels.open(self.node.directory, hold=self.settings.hold_upgrade)
+            self.member.stored_levels = DirectoryLevels.open(directory, hold=self.settings.hold_upgrade)
         except IdentityError as error:
             raise StartupError(str(error)) from error
 
     def _level(self) -> int:
-        """A learner that has not connected yet must not turn features off: a member can at least read the roster."""
-        level = min(self.node.level(), self.member.stored_levels.used)
-        return max(level, Feature.ROSTER_CHANGES.level) if self._coordinators.roster.version else level
+        return min(self.node.level(), self.member.stored_levels.used)
 
     def _identify(self) -> Identify:
         return self.node.transport.identify

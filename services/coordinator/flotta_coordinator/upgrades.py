@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import PreconditionFailed, ServiceError
+from flotta_cluster.features import FLOOR
 from flotta_consensus.levels import LEVEL, DirectoryLevels
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
 from flotta_proto.flotta.upgrades_pb2 import FinishUpgradeResponse
@@ -48,7 +49,7 @@ class Upgrades:
         return self._member.stored_levels
 
     async def before_leading(self) -> None:
-        """Give a new cluster its level before the first node joins it."""
+        """Give a new cluster its level before the first node joins it, and raise an older one to the floor."""
         others = dict.fromkeys(name for name, _ in self._member.coordinators.members)
         await self._finish_if_due(self._view(others))
 
@@ -82,6 +83,8 @@ class Upgrades:
         try:
             if rules.is_due(view):
                 await self._submit()
+            elif view.state.counters.level < FLOOR:  # members of the previous release take their level from the log
+                reply_of(await self._member.pipeline.submit(FinishUpgrade(FLOOR)))
         except ServiceError as error:  # the next look tries again
             self._log.info("the upgrade could not be finished", reason=error.message)
         self._follow_log()

@@ -94,9 +94,10 @@ async def _prepare(directory: DataDirectory, options: Options, environ: Mapping[
         return None
     directory.require_sole_coordinator(machine)
     warn_about(machine.host)
+    keyring = Keyring.read(directory.keyring)
+    await held_upgrade.check_floor(directory, machine, keyring)
     if options.hold_upgrade:
         print(held_upgrade.hold(directory, machine), flush=True)
-    keyring = Keyring.read(directory.keyring)
     own_ips = await local_checks.resolve(machine.host)
     await local_checks.require_own_host(machine, own_ips)
     settings = ServiceSettings(directory, directory.settings, environ, own_ips)

@@ -23,7 +23,7 @@ from flotta_storage.settings import StorageSettings
 from flotta_server import local_checks
 from flotta_server.cluster_client import ClusterClient
 from flotta_server.data_directory import DataDirectory, write
-from flotta_server.held_upgrade import refuse_newer_cluster
+from flotta_server.held_upgrade import check_floor, refuse_newer_cluster
 from flotta_server.join_checks import check_join
 from flotta_server.keyrings import generate_secrets
 from flotta_server.options import Options, new_machine
@@ -54,6 +54,7 @@ async def claim_directory(directory: DataDirectory, options: Options, environ: M
         if join_file is not None:
             storage = loaded["storage"]
             assert isinstance(storage, StorageSettings)
+            await check_floor(directory, machine, keyring)
             machine = await check_join(machine, keyring, staging.tls_files(machine), storage.clock_skew_max_ms)
         else:
             await local_checks.require_reachable(machine, machine.ports.coordinator, local_checks.connect)

@@ -4,16 +4,23 @@ storage node (`flotta_consensus/levels.py`).
 
 from __future__ import annotations
 
-from contextlib import closing
+import tempfile
+from contextlib import closing, suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
 from flotta_cluster.server_names import coordinator_id_of, node_id_of
-from flotta_consensus import identity
+from flotta_consensus import floor_check, identity
 from flotta_consensus.levels import LEVEL, DirectoryLevels, refuse_newer
+from flotta_coordinator.stored_nodes import stored_node_addresses
 from flotta_runtime.errors import StartupError
+from flotta_runtime.rpc.server import dialer
+from flotta_runtime.threads import to_thread
+from flotta_runtime.tls.process_tls import Tls
+from flotta_runtime.tls.tls_files import TlsFiles
 
 from flotta_server.data_directory import DataDirectory
-from flotta_server.records import JoinFile, Machine
+from flotta_server.records import JoinFile, Keyring, Machine
 
 
 def refuse_newer_release(directory: DataDirectory) -> None:
@@ -32,6 +39,31 @@ def refuse_newer_cluster(join_file: JoinFile) -> None:
             f"--join: the cluster uses release level {join_file.used_level}, and this release has only level {LEVEL}: "
             "install the release that its machines run"
         )
+
+
+async def check_floor(directory: DataDirectory, machine: Machine, keyring: Keyring) -> None:
+    """Raises StartupError if its services would refuse to start beside the running machines. Changes nothing."""
+    stored = _stored(directory).get(directory.storage)
+    if machine.cluster_id is None or not floor_check.needs_check(stored):
+        return
+    own = {machine.address(port) for port in machine.ports}
+    addresses = {*machine.coordinators, *await to_thread(_recorded_addresses, directory)} - own
+    with tempfile.TemporaryDirectory(prefix="flotta-check-") as folder:
+        scratch = DataDirectory(Path(folder))
+        scratch.write_certificates(machine, keyring, datetime.now(UTC))
+        tls = Tls(TlsFiles(ca_file=scratch.tls_files(machine).ca_file))
+        await floor_check.check_peers(stored, addresses, dialer(keyring.current.internal_token, tls))
+
+
+def _recorded_addresses(directory: DataDirectory) -> list[str]:
+    """A service reports its own unreadable files, and the others must be able to run without it."""
+    addresses = []
+    with suppress(StartupError):
+        addresses += stored_node_addresses(directory.coordinator)
+    for path in (directory.coordinator, directory.storage):
+        with suppress(identity.IdentityError):
+            addresses += floor_check.recorded_addresses(identity.PeerBook(path / identity.PEERS_FILE))
+    return addresses
 
 
 def hold(directory: DataDirectory, machine: Machine) -> str:

@@ -14,9 +14,10 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
+from flotta_cluster.features import FLOOR
 from flotta_cluster.health.health_call import PROBLEM
 from flotta_cluster.health.kinds import INTERNAL_TOKEN_REJECTED, PLAINTEXT_ACCEPTED
-from flotta_consensus import failpoints
+from flotta_consensus import failpoints, floor_check
 from flotta_consensus.api import Failpoints
 from flotta_consensus.group_host import GroupHost
 from flotta_consensus.identity import DataDirectory, IdentityError
@@ -81,7 +82,7 @@ class StorageNode:
         functions = load(settings.functions, settings.function_ms)
         self._failpoints = failpoints.from_environment(extra=(*EMBEDDED_FAILPOINTS, *FAILPOINTS))
         self.directory = _open_directory(settings, self._failpoints)
-        self.stored_levels = _open_levels(self.directory, settings)
+        self.stored_levels = DirectoryLevels()  # `start` opens those of the directory
         self._disk = DiskWatch(self.directory.path, settings.disk_reserve_bytes, clock)
         self._account = DiskAccount(self._disk, clock)
         self.metrics = Metrics("storage", settings.node_id)
@@ -89,7 +90,6 @@ class StorageNode:
         self.replicas = ReplicaTable(settings.history_bytes)
         self.backend: Backend | None = None
         network = NodeNetwork(settings, self.directory, clock, self._failpoints, self._account, self._address_of)
-        network.transport.levels.limit = self.stored_levels
         self._network = network
         self._token_file = TokenFileWatch(settings)
         self._certificates = CertificateTimes(network.tls, self.metrics)
@@ -154,6 +154,7 @@ class StorageNode:
         self._supervisor.spawn("links", self._network.links.run())
         self._supervisor.spawn("figures", self._stats.run(), critical=False)
         try:
+            await self._open_levels()
             await self._network.coordinators.check()
             self._supervisor.spawn("coordinators", self._network.coordinators.run())
             await self._bind_ports()
@@ -178,6 +179,19 @@ class StorageNode:
         if self._stopping is None:
             self._stopping = asyncio.create_task(self._stop(), name="storage.stop")
         return self._stopping
+
+    async def _open_levels(self) -> None:
+        network = self._network
+        addresses = (
+            *network.coordinators.addresses.candidates(),
+            *floor_check.recorded_addresses(self.directory.peers),
+        )
+        await floor_check.check_peers(self.directory.stored, addresses, network.dial)
+        try:
+            self.stored_levels = DirectoryLevels.open(self.directory, hold=self._settings.hold_upgrade)
+        except IdentityError as error:
+            raise StartupError(str(error)) from error
+        network.transport.levels.limit = self.stored_levels
 
     async def _bind_ports(self) -> None:
         self.port = await self._server.start(waiting=DATA_SERVICES)
@@ -254,6 +268,8 @@ class StorageNode:
         answer = await say_hello(
             self._network.coordinator_link, self.directory, self._settings.zone, self.replicas.votes
         )
+        if answer.used_level < FLOOR and floor_check.needs_check(self.directory.stored):
+            raise NodeRefused(floor_check.UNFINISHED)  # the coordinators did not answer the check at the start
         try:
             self.directory.adopt(answer.cluster_id, answer.node_num)
         except IdentityError as error:
@@ -350,14 +366,6 @@ def _open_directory(settings: StorageSettings, points: Failpoints) -> DataDirect
     try:
         return DataDirectory.open(settings.data_dir, settings.node_id, failpoints=points)
     except IdentityError as error:
-        raise StartupError(str(error)) from error
-
-
-def _open_levels(directory: DataDirectory, settings: StorageSettings) -> DirectoryLevels:
-    try:
-        return DirectoryLevels.open(directory, hold=settings.hold_upgrade)
-    except IdentityError as error:
-        directory.close()
         raise StartupError(str(error)) from error
 
 

@@ -50,7 +50,7 @@ class NodeNetwork:
         self.cluster = OwnCluster(directory.identity.cluster_id)
         self.access = Access(token, *tokens_also, belongs=lambda: (settings.node_id, self.cluster.cluster_id))
         self.tls = settings.tls()
-        dial = dialer(token, self.tls, self.cluster)
+        dial = self.dial = dialer(token, self.tls, self.cluster)
         self.roster_file = RosterFile(directory.path)
         self.coordinators = CoordinatorList(self.cluster, settings.coordinators, dial, store=self.roster_file.store)
         if self.cluster.cluster_id:  # otherwise the settings choose the cluster

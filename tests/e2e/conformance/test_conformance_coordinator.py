@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from flotta_consensus.levels import LEVEL
 from flotta_proto.flotta import cluster_pb2 as cluster
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
@@ -288,7 +289,9 @@ def test_impossible_reports_are_ignored(endpoints: Endpoints, endpoint: Endpoint
             cluster.ShardReport(**honest, leader_replica=mine, voters=[mine, 77 << 32 | 1], conf_index=2**64 - 1),
             cluster.ShardReport(**honest, leader_replica=0, voters=[0]),
         ]
-        request = cluster.NodeHeartbeatRequest(node_id="node-1", store_id=node.detail.store_id, reports=reports)
+        request = cluster.NodeHeartbeatRequest(
+            node_id="node-1", store_id=node.detail.store_id, level=LEVEL, reports=reports
+        )
         assert endpoint.ask(CLUSTER + "NodeHeartbeat", request, cluster.NodeHeartbeatResponse).accepted
 
     changes_nothing(endpoints, all_of_them)

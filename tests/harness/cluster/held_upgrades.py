@@ -1,4 +1,4 @@
-"""A cluster in this process that is as after a held upgrade from a release that recorded no level."""
+"""A cluster in this process that is as after a held upgrade from the previous release."""
 
 from __future__ import annotations
 

@@ -13,6 +13,7 @@ from unittest import mock
 import httpx
 import pytest
 from flotta_admin.cluster.known_map import MapCache
+from flotta_consensus.levels import LEVEL
 from flotta_coordinator.app import CoordinatorApp, launch
 from flotta_coordinator.group import GROUP
 from flotta_coordinator.settings import CoordinatorSettings
@@ -107,7 +108,7 @@ async def beating_nodes(trio: Trio, count: int) -> AsyncIterator[None]:
             while True:
                 shard_map = await coordinator.GetShardMap(coordinator_pb2.GetShardMapRequest(), timeout=30)
                 request = cluster_pb2.NodeHeartbeatRequest(
-                    node_id=node_id, store_id=f"store-{node_id}", reports=leads(node_id, shard_map.state)
+                    node_id=node_id, store_id=f"store-{node_id}", level=LEVEL, reports=leads(node_id, shard_map.state)
                 )
                 await stub.NodeHeartbeat(request, metadata=connection.metadata, timeout=30, wait_for_ready=True)
                 await asyncio.sleep(0.2)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+from flotta_cluster.features import FLOOR
 from flotta_coordinator.app import CoordinatorApp, launch
 from flotta_coordinator.group import GROUP
 from flotta_coordinator.member import WaitLimits
@@ -57,6 +58,7 @@ class Client:
         request = cluster_pb2.NodeHeartbeatRequest(
             node_id=node_id,
             store_id=store_id,
+            level=FLOOR,
             reports=reports or [],
             notices=[pb.NodeNotice(kind=kind, text=text) for kind, text in notices.items()],
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import grpc
 import pytest
+from flotta_cluster.features import FLOOR_RELEASE
 from flotta_proto.flotta import gateways_pb2 as pb
 from flotta_proto.flotta.cluster_pb2 import ListNotesRequest
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
@@ -17,7 +18,7 @@ async def test_a_gateway_is_listed_until_it_leaves(one: Coordinators) -> None:
     client = one.client("c1")
     stub, how = GatewaysStub(client.grpc), {"metadata": client.metadata, "timeout": CALL_S}
     for gateway_id in ("g1", "g2", "g3"):
-        gateway = pb.Gateway(gateway_id=gateway_id, address=f"{gateway_id}:7000")
+        gateway = pb.Gateway(gateway_id=gateway_id, address=f"{gateway_id}:7000", release=FLOOR_RELEASE)
         await stub.Announce(pb.AnnounceRequest(gateway=gateway), **how)
     await stub.Leave(pb.LeaveRequest(gateway_id="g1"), **how)
     await stub.Leave(pb.LeaveRequest(gateway_id="unknown"), **how)
@@ -31,8 +32,8 @@ async def test_gateways_and_admin_services_list_their_release_and_notices(
     client = one.client("c1")
     stub, how = GatewaysStub(client.grpc), {"metadata": client.metadata, "timeout": CALL_S}
     notices = [NodeNotice(kind="certificate-ends", text="its certificate expires")]
-    gateway = pb.Gateway(gateway_id="g", address="g:7000", release="1.2", notices=notices)
-    admin = pb.AdminService(admin_id="a", address="a:8089", release="1.3", notices=notices)
+    gateway = pb.Gateway(gateway_id="g", address="g:7000", release="9.2.0", notices=notices)
+    admin = pb.AdminService(admin_id="a", address="a:8089", release="9.3.0", notices=notices)
     await stub.Announce(pb.AnnounceRequest(gateway=gateway), **how)
     await stub.AnnounceAdmin(pb.AnnounceAdminRequest(admin=admin), **how)
     listed = await stub.List(pb.ListGatewaysRequest(), **how)

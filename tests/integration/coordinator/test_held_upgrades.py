@@ -7,7 +7,7 @@ import shutil
 import grpc.aio
 import pytest
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.features import UNRECORDED_LEVEL
+from flotta_cluster.features import FLOOR
 from flotta_consensus.levels import LEVEL
 from flotta_proto.flotta.cluster_pb2 import ListNotesRequest, NodeHeartbeatRequest
 from flotta_proto.flotta.upgrades_pb2 import FinishUpgradeRequest
@@ -72,7 +72,7 @@ async def test_upgrade_without_a_hold_ends_with_the_last_process(upgraded):
         check=has_reason(ErrorReason.UPGRADE_REQUIRED),
     ):
         await finish(upgraded)
-    assert used_levels(upgraded) == {UNRECORDED_LEVEL} and not await shows_hold(upgraded)
+    assert used_levels(upgraded) == {FLOOR} and not await shows_hold(upgraded)
     await until(lambda: report(upgraded), accept=lambda level: level == LEVEL)
     await until(lambda: used_levels(upgraded) == {LEVEL})
 
@@ -81,10 +81,10 @@ async def test_hold_outlives_the_process_that_asked_for_it(upgraded):
     await hold(upgraded)
     await upgraded.stop()
     await upgraded.start()
-    assert await report(upgraded) == UNRECORDED_LEVEL
+    assert await report(upgraded) == FLOOR
     await until(lambda: shows_hold(upgraded), **RETRY)
     finished = await finish(upgraded)
-    assert (finished.previous_level, finished.level) == (UNRECORDED_LEVEL, LEVEL)
+    assert (finished.previous_level, finished.level) == (FLOOR, LEVEL)
     assert "node-1" in finished.unconfirmed and not await shows_hold(upgraded)
     assert await report(upgraded, used_level=LEVEL) == LEVEL
     await until(lambda: finish(upgraded), accept=lambda again: again.previous_level == LEVEL and not again.unconfirmed)

@@ -11,7 +11,7 @@ from unittest import mock
 import grpc
 import grpc.aio
 import pytest
-from flotta_cluster.features import Feature
+from flotta_cluster.features import FLOOR, FLOOR_RELEASE
 from flotta_coordinator.api import mirrors_service, tables_service
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.flotta import mirror_pb2 as pb
@@ -36,9 +36,8 @@ DEFAULT = pb.CreateMirrorRequest(
 class Node:
     """It leads and seals what the map asks of it, and uses the newest map unless it `lags`."""
 
-    def __init__(self, client: Client, level: int = Feature.MIRRORS.level) -> None:
+    def __init__(self, client: Client) -> None:
         self._client = client
-        self.level = level
         self.lags = False
         self._used = 0
 
@@ -61,7 +60,7 @@ class Node:
             for shard in state.shards.values()
         ]
         request = cluster_pb2.NodeHeartbeatRequest(
-            node_id="node-1", store_id="store-1", level=self.level, map_version=self._used, reports=reports
+            node_id="node-1", store_id="store-1", level=FLOOR, map_version=self._used, reports=reports
         )
         await self._client.cluster.NodeHeartbeat(request, metadata=self._client.metadata, timeout=CALL_S)
 
@@ -101,18 +100,6 @@ class Mirrors:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await self(method, request)
         return caught.value.code().name, caught.value.details() or ""
-
-
-async def test_mirror_is_created_once_every_node_supports_mirrors(one: Coordinators) -> None:
-    client = one.client("c1")
-    mirrors = Mirrors(client)
-    await join_nodes(client, 1)
-    await Node(client, Feature.MIRRORS.level - 1).say()
-    assert await mirrors.refused("Create", ORDERS) == (
-        "FAILED_PRECONDITION",
-        "node-1 runs a release without mirrors: upgrade it first",
-    )
-    assert not (await whole_map(client)).tables
 
 
 async def test_mirror_lifecycle(one: Coordinators) -> None:
@@ -247,7 +234,9 @@ async def test_a_planned_promotion_without_its_source_is_refused(one: Coordinato
 
 
 async def announce(client: Client, *reports: pb.MirrorStatus) -> list[Gateway]:
-    gateway = Gateway(gateway_id="g", address="g:7000", mirror_source="rome:7000", mirrors=reports)
+    gateway = Gateway(
+        gateway_id="g", address="g:7000", release=FLOOR_RELEASE, mirror_source="rome:7000", mirrors=reports
+    )
     request = AnnounceRequest(gateway=gateway)
     answer = await GatewaysStub(client.grpc).Announce(request, metadata=client.metadata, timeout=CALL_S)
     return list(answer.gateways)

@@ -10,6 +10,7 @@ from unittest import mock
 import grpc.aio
 import pytest
 from flotta_cluster.error_info import ErrorReason
+from flotta_cluster.features import FLOOR_RELEASE
 from flotta_coordinator.app import launch
 from flotta_coordinator.core.roster.change_steps import Wait
 from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
@@ -43,7 +44,7 @@ class GrowingCluster(Coordinators):
         return await self.call("Begin", pb.BeginRosterChangeRequest(add=dict(self.peers[1:])))
 
     async def announce_gateway(self, **fields):
-        gateway = gateways_pb2.Gateway(gateway_id="g", address="g:1", **fields)
+        gateway = gateways_pb2.Gateway(gateway_id="g", address="g:1", release=FLOOR_RELEASE, **fields)
         await self.call("Announce", gateways_pb2.AnnounceRequest(gateway=gateway), GatewaysStub)
 
     async def until_voters(self, *names):
@@ -150,11 +151,6 @@ async def test_recovery_keeps_the_roster(growing):
 
 
 async def test_refused_change_leaves_the_directory_readable_by_older_releases(growing):
-    with (
-        mock.patch.object(growing.apps["c1"].node, "level", return_value=28),
-        refused_for(ErrorReason.UPGRADE_REQUIRED, grpc.aio.AioRpcError),
-    ):
-        await growing.grow()
     await growing.announce_gateway()
     with refused_for(ErrorReason.UPGRADE_REQUIRED, grpc.aio.AioRpcError):
         await growing.grow()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import grpc
 from flotta.command_line.overview import gather
 from flotta_cluster.error_info import ErrorReason
+from flotta_cluster.features import FLOOR_RELEASE
 from flotta_coordinator import archive_monitor
 from flotta_coordinator.core.archives import archive_writers
 from flotta_proto.flotta import gateways_pb2 as pb
@@ -15,7 +16,7 @@ from tests.harness.refusals import refused_for
 from tests.harness.waiting import until
 from tests.integration.coordinator.coordinator_harness import CALL_S, Coordinators
 
-WRITER = pb.AdminService(admin_id="a", address="db1:8089", archive="/archive")
+WRITER = pb.AdminService(admin_id="a", address="db1:8089", release=FLOOR_RELEASE, archive="/archive")
 
 
 async def call(coordinators: Coordinators, method: str, request):

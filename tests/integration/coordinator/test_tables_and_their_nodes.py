@@ -8,8 +8,7 @@ from pathlib import Path
 import grpc
 import grpc.aio
 import pytest
-from flotta_cluster.features import Feature
-from flotta_consensus.levels import NOT_HEARD
+from flotta_cluster.features import FLOOR
 from flotta_coordinator.member import WaitLimits
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.flotta.operator_pb2 import BeginCompactionRequest, RebalanceRequest
@@ -87,20 +86,19 @@ async def test_every_new_table_gets_the_configured_number_of_replicas(tmp_path: 
         await coordinators.close()
 
 
-async def say(client: Client, number: int, *reports: cluster_pb2.ShardReport, level: int = 2) -> None:
-    """A heartbeat of a node that knows tables."""
+async def say(client: Client, number: int, *reports: cluster_pb2.ShardReport) -> None:
     request = cluster_pb2.NodeHeartbeatRequest(
-        node_id=f"node-{number}", store_id=f"store-{number}", level=level, reports=reports
+        node_id=f"node-{number}", store_id=f"store-{number}", level=FLOOR, reports=reports
     )
     assert (await client.cluster.NodeHeartbeat(request, metadata=client.metadata, timeout=5)).accepted
 
 
-async def test_retried_create_is_answered_before_all_releases_are_known(one: Coordinators) -> None:
+async def test_retried_create_is_answered_by_the_next_leader(one: Coordinators) -> None:
     """The first answer was lost with the leader that had made the table."""
     client = one.client("c1")
     stub = TablesStub(client.grpc)
     await join_nodes(client, 1)
-    await say(client, 1, level=Feature.TAGS.level)
+    await say(client, 1)
     request = CreateTableRequest(name="orders", token="once")
     creating = asyncio.ensure_future(stub.CreateWithTags(request, metadata=client.metadata, timeout=20))
     await until(lambda: tables(client), "the table is there")
@@ -109,11 +107,10 @@ async def test_retried_create_is_answered_before_all_releases_are_known(one: Coo
     (replica,) = (member.replica_id for member in shard.detail.members)
     about = {"shard_id": shard.shard_id, "group_id": shard.detail.group_id, "epoch": 1, "conf_index": 1}
     report = cluster_pb2.ShardReport(term=1, leader_replica=replica, voters=[replica], **about)
-    await say(client, 1, report, level=Feature.TAGS.level)
+    await say(client, 1, report)
     made = await creating
     await one.stop()
     await one.start()
-    one.apps["c1"].member.level = lambda: NOT_HEARD
     again = await stub.CreateWithTags(request, metadata=client.metadata, timeout=20)
     assert again.table.table_id == made.table.table_id == table.table_id
 

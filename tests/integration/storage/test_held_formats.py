@@ -13,16 +13,14 @@ import re
 import grpc.aio
 import pytest
 from flotta import IndexField
-from flotta_cluster.features import Feature
+from flotta_cluster.features import FLOOR, Feature
+from flotta_consensus.levels import LEVEL
 from flotta_coordinator import store
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.transitions import COMMANDS
 from flotta_proto.flotta.gateways_pb2 import EndedSessions
-from flotta_proto.flotta.mirror_pb2 import KeepRowsRequest, RejoinMirrorRequest
-from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.flotta.txn_pb2 import CommitRequest, Txn
 from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
-from flotta_runtime.security.method_access import token_metadata
 from flotta_storage import command_registry
 
 from tests.harness.cluster.held_upgrades import finish, held_cluster, is_held
@@ -45,7 +43,7 @@ RELEASED_FILES = re.compile(
     r"|backups/archive/(changes(-\d+T\d+Z){2}-[0-9a-f]+\.log.*|full-\d+T\d+Z-[0-9a-f]+/.*)"
     r"|backups/saved-\w+/(manifest\.json|[\w-]+\.rows)"
 )
-"""The files of 0.9.0. Add a later kind only if that release ignores it, and stays correct without it."""
+"""The files of the previous release. Add a later kind only if that release ignores it, and stays correct without it."""
 
 
 @pytest.fixture
@@ -85,29 +83,8 @@ def files_of(cluster):
     return [str(path.relative_to(cluster.folder)) for path in cluster.folder.rglob("*") if path.is_file()]
 
 
-def identity_formats(cluster):
-    return {json.loads(path.read_text())["format"] for path in cluster.folder.glob("*/identity.json")}
-
-
-async def keep_rows(paris, name):
-    """Ask for a kept table as a gateway does. Returns the refusal, if any."""
-    mirror = paris.leader.store.state().table_named(name)
-    request = KeepRowsRequest(table_id=mirror.table_id, copy=mirror.mirror.copy, keep_ms=600_000)
-    async with grpc.aio.insecure_channel(paris.coordinator) as channel:
-        try:
-            await MirrorsStub(channel).KeepRows(request, metadata=token_metadata("token"))
-        except grpc.aio.AioRpcError as error:
-            return error.details()
-    return ""
-
-
-async def follow_another_cluster(paris, name):
-    """Confirm a rejoin, as the admin service does."""
-    mirror = paris.leader.store.state().table_named(name)
-    source = {"table_id": mirror.mirror.table_id, "num_shards": mirror.num_shards}
-    request = RejoinMirrorRequest(table_id=mirror.table_id, cluster_id="berlin", source=source, confirmed=True)
-    async with grpc.aio.insecure_channel(paris.coordinator) as channel:
-        return await MirrorsStub(channel).Rejoin(request, metadata=token_metadata("token"))
+def used_levels(cluster):
+    return {json.loads(path.read_text())["used_level"] for path in cluster.folder.glob("*/identity.json")}
 
 
 async def work(sites, name, *, is_finished=False):
@@ -149,9 +126,6 @@ async def work(sites, name, *, is_finished=False):
     await client.drop_table(f"{name}-copy")
     await rome.admin.context.coordinators.merge_ended_sessions(EndedSessions(started_ms={name: 1}))
     await until(lambda: any((rome.backup_dir / "archive").glob("full-*/manifest.json")))
-    refusal = await keep_rows(sites.paris, name)
-    await until(lambda: follow_another_cluster(sites.paris, name), retry_on=(grpc.aio.AioRpcError,))
-    return refusal
 
 
 async def test_held_cluster_stores_only_what_the_previous_release_reads(tmp_path, coordinator_elements):
@@ -166,16 +140,16 @@ async def test_held_cluster_stores_only_what_the_previous_release_reads(tmp_path
             def stored():
                 return coordinator_elements | shard_elements(rome) | shard_elements(paris)
 
-            assert "run `flotta upgrade finish`" in await work(sites, "held")
+            await work(sites, "held")
             assert stored() - readable == set()
             for site in sites:
                 assert [name for name in files_of(site) if not RELEASED_FILES.fullmatch(name)] == []
-                assert identity_formats(site) == {1} and await is_held(site)
+                assert used_levels(site) == {FLOOR} and await is_held(site)
 
             for site in sites:
                 await finish(site)
-                assert identity_formats(site) == {2} and not await is_held(site)
-            assert not await work(sites, "finished", is_finished=True)
+                assert used_levels(site) == {LEVEL} and not await is_held(site)
+            await work(sites, "finished", is_finished=True)
             reachable = (text for element, text in later.items() if not element.startswith(ARCHIVE))  # need a rollback
             gated = {Feature[text] for text in reachable if not text.startswith(READABLE)}
             assert {Feature[later[element]] for element in stored() - readable} == gated

@@ -1,8 +1,6 @@
 """Tables with the option `grow`, from the nodes' counts to the split and its messages."""
 
-import grpc
 import pytest
-from flotta_cluster.features import Feature
 from flotta_cluster.health.findings import findings_of_notes
 from flotta_coordinator.api import split_switch
 from flotta_coordinator.core.health import capacity_advice
@@ -155,20 +153,6 @@ def test_node_advice_never_counts_as_a_problem(calm):
     assert notes(calm, node.name) == [f"history-files-off: {node.name}: set something"]
     texts.clear()
     calm.until(lambda: not notes(calm, node.name), step_ms=1_000)
-
-
-@pytest.mark.parametrize("older", ["coordinators are stopped, or run", "runs"])
-def test_the_option_is_refused_by_name_until_the_cluster_is_upgraded(calm, monkeypatch, older):
-    if older == "runs":
-        monkeypatch.setattr("flotta_storage.upkeep.heartbeat.LEVEL", 16)
-        calm.wait(3_000)
-    else:
-        monkeypatch.setattr(Feature.GROWING_TABLES, "level", 1_000)
-    for call in (lambda: create(calm, "early"), lambda: set_grow(calm, "default")):
-        with pytest.raises(grpc.aio.AioRpcError) as caught:
-            call()
-        assert f"{older} a release without the option grow" in caught.value.details()
-    assert not table(calm, "default").options.grow
 
 
 def test_an_emptied_table_gets_merge_advice(calm, monkeypatch):

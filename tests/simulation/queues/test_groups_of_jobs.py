@@ -3,9 +3,7 @@
 import itertools
 
 import pytest
-from flotta_cluster.features import Feature
 from flotta_cluster.queue_rows import QueueKeys
-from flotta_consensus.levels import NOT_HEARD
 from flotta_proto.flotta import tables_pb2
 from flotta_proto.flotta.job_groups_pb2 import PositionRequest
 from flotta_proto.flotta.job_groups_pb2_grpc import JobGroupsStub
@@ -18,7 +16,6 @@ from flotta_proto.flotta.txn_pb2 import CommitRequest
 from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.queues import led_queues, monitor
-from flotta_storage.replicas.replica_table import Replica
 
 from tests.harness.queues.queue_steps import MAIL, delete, enqueue_in_group, job, lease, put
 from tests.simulation.calm_cluster import small_cluster
@@ -114,20 +111,6 @@ def test_a_mirror_refuses_groups_until_it_is_promoted_and_then_keeps_their_order
     cluster.world.pass_until(lambda: "" if site.is_promoted("queues") else "queues", "not promoted")
     cluster.wait(1_500)
     client.require_order(*jobs, client.put())
-
-
-def test_there_is_no_position_while_a_node_could_ignore_groups(cluster, monkeypatch):
-    client = GroupClient(cluster)
-    assert client.position().position
-    monkeypatch.setattr(Replica, "level", lambda *_: Feature.QUEUE_CONTROLS.level - 1)
-    assert (client.position().status.code, client.position().position) == (Status.OK, 0)
-    monkeypatch.setattr(Replica, "level", lambda *_: NOT_HEARD)
-    waiting = cluster.begin(JobGroupsStub(cluster.channel()).Position(PositionRequest(queue="mail"), timeout=5))
-    cluster.wait(500)
-    assert not waiting.done()
-    monkeypatch.undo()
-    cluster.wait(1_500)
-    assert waiting.result().position
 
 
 def test_queue_is_stalled_only_if_a_group_is_free(cluster, monkeypatch):

@@ -4,10 +4,10 @@ import asyncio
 import itertools
 
 import pytest
-from flotta_cluster.features import Feature
+from flotta_cluster.features import FLOOR
 from flotta_cluster.queue_rows import QueueKeys, new_job_id
 from flotta_cluster.queues.limits import limit_txn, parse_change
-from flotta_consensus.levels import NOT_HEARD
+from flotta_consensus.levels import LEVEL
 from flotta_gateway.faces.flotta import queue_stats as gateway_stats
 from flotta_proto.flotta import cluster_pb2, kv_tables_pb2, tables_pb2
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
@@ -130,10 +130,9 @@ def test_probe_reports_the_lowest_level_of_the_shard(calm, monkeypatch):
         request = ListQueuesRequest(queue="mail", time_only=True)
         return calm.call(QueueStatisticsStub, "List", request).level
 
-    assert level() >= Feature.QUEUE_CONTROLS.level
-    for lowest in (24, NOT_HEARD):
-        monkeypatch.setattr(Replica, "level", lambda *_, lowest=lowest: lowest)
-        assert level() == lowest
+    assert level() == LEVEL
+    monkeypatch.setattr(Replica, "level", lambda *_: FLOOR)
+    assert level() == FLOOR
 
 
 def test_troubled_queues_get_series_and_notes_until_they_vanish(calm, monkeypatch):

@@ -11,10 +11,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from flotta_cluster.features import FLOOR
 from flotta_consensus.core.starts import Start
 from flotta_consensus.durable_files import replace_file
 from flotta_consensus.identity import DataDirectory, Identity, IdentityError, PeerBook
-from flotta_consensus.levels import LEVEL, NOT_HEARD, PeerLevels
+from flotta_consensus.levels import LEVEL, PeerLevels
 
 
 def test_a_store_id_is_made_once_and_kept(tmp_path: Path) -> None:
@@ -157,16 +158,16 @@ def test_the_levels_of_peers_outlive_a_restart(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path, "node-1")
     directory.adopt("c1", 1)
     directory.peers.record(2, "node-2", "store-a")
-    directory.peers.update(2, level=4)
+    directory.peers.update(2, level=FLOOR + 1)
     directory.peers.record(3, "node-3", "store-b")  # it has reported none
     directory.close()
     again = DataDirectory.open(tmp_path, "node-1")
     levels = PeerLevels(again)
-    assert (again.peers.level_of(2), again.peers.store_of_node("node-2")) == (4, "store-a")
-    assert (levels.least((1, 2)), levels.least((1, 2, 3))) == (4, NOT_HEARD)
+    assert (again.peers.level_of(2), again.peers.store_of_node("node-2")) == (FLOOR + 1, "store-a")
+    assert (levels.least((1, 2)), levels.least((1, 2, 3))) == (FLOOR + 1, FLOOR)
     assert levels.by_name() == {"node-1": LEVEL}, "node-2 may be permanently gone: no difference is shown because of it"
-    again.peers.update(2, level=3)  # an earlier release was started there
-    assert levels.least((1, 2)) == 3
+    again.peers.update(2, level=19)  # of a node that never returned
+    assert levels.least((1, 2)) == FLOOR
     again.close()
 
 

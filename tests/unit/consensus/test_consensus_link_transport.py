@@ -10,9 +10,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from flotta_cluster.features import FLOOR
 from flotta_consensus import link_transport
 from flotta_consensus.identity import DataDirectory, Identity
-from flotta_consensus.levels import LEVEL, NOT_HEARD
+from flotta_consensus.levels import LEVEL
 from flotta_consensus.link_transport import LinkTransport
 from flotta_consensus.peer_identity import stream_metadata, to_message
 from flotta_consensus.peer_link import PURPOSE, FrameQueue, PeerLinkOptions
@@ -256,17 +257,25 @@ async def test_peer_is_accepted_and_its_first_frames_are_delivered(setup: Setup)
 
 async def test_peers_report_their_release_level(setup: Setup) -> None:
     levels = setup.transport.levels
-    assert (levels.by_name(), levels.least((1, 2))) == ({"node-1": LEVEL}, NOT_HEARD), "of node-2 nothing is known"
+    assert (levels.by_name(), levels.least((1, 2))) == ({"node-1": LEVEL}, FLOOR), "of node-2 nothing is known"
     setup.hub.hello(7, PURPOSE, setup.hello())
     await until(lambda: 7 in setup.hub.accepted)
     assert (levels.by_name(), levels.least((1, 2))) == ({"node-1": LEVEL, "node-2": LEVEL}, LEVEL)
-    for link, level_header in enumerate(({}, {"x-flotta-release-level": "many"}, {"x-flotta-release-level": "3"}), 8):
-        says = {name: value for name, value in stream_metadata(TWO, 1, "t") if name != "x-flotta-release-level"}
-        setup.hub.hello(link, PURPOSE, hello_of((says | level_header).items()))
-        await until(lambda link=link: link in setup.hub.accepted)
-        assert levels.by_name()["node-2"] == (3 if level_header.get("x-flotta-release-level") == "3" else 0)
-    assert levels.least((1, 2)) == 3
-    assert setup.directory.peers.level_of(2) == 3
+    says = dict(stream_metadata(TWO, 1, "t")) | {"x-flotta-release-level": str(FLOOR)}
+    setup.hub.hello(8, PURPOSE, hello_of(says.items()))
+    await until(lambda: 8 in setup.hub.accepted)
+    assert (levels.by_name()["node-2"], levels.least((1, 2)), setup.directory.peers.level_of(2)) == (FLOOR,) * 3
+
+
+@pytest.mark.parametrize("level", [None, "many", str(FLOOR - 1)])
+async def test_peer_below_the_floor_is_refused_and_not_recorded(setup: Setup, level: str | None) -> None:
+    says = {name: value for name, value in stream_metadata(TWO, 1, "t") if name != "x-flotta-release-level"}
+    if level is not None:
+        says["x-flotta-release-level"] = level
+    setup.hub.hello(7, PURPOSE, hello_of(says.items()))
+    await until(lambda: 7 in setup.hub.refused)
+    assert "node-2 runs a release before" in str(setup.hub.refused[7])
+    assert setup.directory.peers.numbers() == ()
 
 
 @pytest.mark.parametrize(

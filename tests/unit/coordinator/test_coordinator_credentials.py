@@ -6,7 +6,6 @@ import pytest
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.features import Feature
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
-from flotta_coordinator.api.cluster_service import too_old
 from flotta_coordinator.core import access_transitions, draft
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.access_commands import (
@@ -20,7 +19,6 @@ from flotta_coordinator.core.commands.table_commands import DropTable, ReplaceTa
 from flotta_coordinator.core.credentials import Token
 from flotta_coordinator.core.health import map_readers
 from flotta_coordinator.core.results import Applied, RejectCode
-from flotta_proto.flotta.cluster_pb2 import NodeHeartbeatRequest
 
 from tests.harness.cluster.planner_world import World
 from tests.unit.coordinator.credential_steps import DIGEST, OTHER, create, grant
@@ -127,17 +125,6 @@ def test_old_tokens_stay_valid_for_the_grace_period(world: World) -> None:
     assert (old.digest, new) == (DIGEST, Token(OTHER)) and old.until_ms > 0
     world.do(RotateCredential("billing", DIGEST, 0, ""))
     assert world.state.credentials["billing"].tokens == (Token(DIGEST),)
-
-
-def test_earlier_release_node_is_refused_while_a_table_is_closed(world: World) -> None:
-    old, new = (
-        NodeHeartbeatRequest(level=Feature.CREDENTIALS.level - 1),
-        NodeHeartbeatRequest(level=Feature.CREDENTIALS.level),
-    )
-    make(world, "orders")
-    assert not too_old(old, world.state)
-    grant(world, ANONYMOUS, "default", Right.READ)
-    assert "upgrade it" in too_old(old, world.state) and not too_old(new, world.state)
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ import re
 import tomllib
 
 import pytest
+from flotta_cluster.features import FLOOR, FLOOR_RELEASE
 
 import version
 from native import build_backend
@@ -82,3 +83,19 @@ def test_uv_watches_all_files_that_change_the_version(folder, sources):
     patterns = tomllib.loads((project / "pyproject.toml").read_text())["tool"]["uv"]["cache-keys"]
     watched = {path.resolve() for pattern in patterns for path in project.glob(pattern)}
     assert {*sources(), *native.generate().inputs, version.ROOT / "version.py"} <= watched
+
+
+def test_minor_release_needs_the_one_before_it_as_its_floor(monkeypatch):
+    features = (version.ROOT / release.FEATURES).read_text()
+    major, minor, _ = release.parts(FLOOR_RELEASE)
+    monkeypatch.setattr(release, "RELEASE", f"{major}.{minor}.1")
+    release.check_floor(f"{major}.{minor + 1}.0", features)
+    monkeypatch.setattr(release, "RELEASE", f"{major}.{minor + 1}.0")
+    release.check_floor(f"{major}.{minor + 1}.1", features)
+    with pytest.raises(ValueError, match=f"the floor is older than {major}.{minor + 1}.0"):
+        release.check_floor(f"{major}.{minor + 2}.0", features)
+
+
+def test_floor_is_the_level_of_its_release():
+    entry = (version.ROOT / "CHANGELOG.md").read_text().partition(f"\n## {FLOOR_RELEASE} ")[2]
+    assert re.search(r"The release level is (\d+)", entry)[1] == str(FLOOR)

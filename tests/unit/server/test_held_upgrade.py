@@ -7,7 +7,9 @@ from contextlib import AsyncExitStack, closing
 from datetime import UTC, datetime
 from unittest.mock import AsyncMock
 
+import grpc
 import pytest
+from flotta_cluster.features import FLOOR_RELEASE
 from flotta_consensus import identity
 from flotta_consensus.levels import LEVEL
 from flotta_runtime.errors import StartupError
@@ -17,6 +19,9 @@ from flotta_server.data_directory import DataDirectory, write
 from flotta_server.keyrings import generate_secrets
 from flotta_server.options import Options
 from flotta_server.records import JoinFile, Keyring, Machine, Ports
+
+from scripts.free_ports import free_address, free_base_port
+from tests.harness.cluster.earlier_peers import earlier_peer
 
 MACHINE = Machine(
     name="db1", host="127.0.0.1", ports=Ports(), shards=1, cluster_id="one", coordinators=("127.0.0.1:9001",)
@@ -78,6 +83,32 @@ async def test_machine_of_a_finished_later_upgrade_is_refused_unchanged(director
     before = contents(directory)
     assert f"to release level {LEVEL + 1} is finished" in await refusal_of(Options(directory.root, setup_only=True))
     assert contents(directory) == before
+
+
+@pytest.mark.parametrize(
+    ("release", "used_level", "step"), [("0.9.0", 0, "stop all machines"), (FLOOR_RELEASE, 30, "flotta upgrade finish")]
+)
+async def test_machine_neither_starts_nor_joins_below_the_floor(
+    directory, tmp_path, monkeypatch, release, used_level, step
+):
+    monkeypatch.setattr("flotta_consensus.floor_check.release", lambda: "99.0.0")
+    monkeypatch.setattr("flotta_consensus.floor_check.ASK_S", 30)
+    other = free_address()
+    machine = MACHINE.model_copy(update={"coordinators": (other,)})
+    keyring = Keyring(current=generate_secrets(with_ca=True))
+    write(directory.machine, machine.encode())
+    write(directory.keyring, keyring.encode())
+    directory.write_join_file(machine, keyring)
+    directory.write_certificates(machine, keyring, datetime.now(UTC))
+    files = directory.tls_files(machine)
+    tls = grpc.ssl_server_credentials([(files.key_file.read_bytes(), files.cert_file.read_bytes())])
+    before = contents(directory)
+    async with earlier_peer(other, release, used_level, tls):
+        assert step in await refusal_of(Options(directory.root, hold_upgrade=True, setup_only=True))
+        assert contents(directory) == before
+        joining = Options(tmp_path / "new", join=directory.join_file, host="127.0.0.1", port=free_base_port())
+        assert step in await refusal_of(joining)
+    assert list(joining.data.iterdir()) == []
 
 
 async def test_held_machine_can_move(directory, monkeypatch):

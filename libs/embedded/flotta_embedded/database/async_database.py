@@ -207,6 +207,8 @@ class AsyncDatabase(AsyncDatabaseCalls):
         node.open()
         tasks = self._tasks = NodeTasks(node, self._founders, self._members)
         tasks.check_directory()
+        others = (address for name, address in self._founders.members if name != self._founders.node_id)
+        await node.check_floor(others, has_holds=False)
         await node.start_tasks()
         if self._listen:
             await node.listen([service_of(self._service), *self._services], self._listen, rules=self._rules)

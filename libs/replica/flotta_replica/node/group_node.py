@@ -1,9 +1,9 @@
 """A node of one replicated group: its data directory, port, state and log, and the tasks around them.
 Coordinators and embedded databases build on it.
 
-A start calls `open` (lock the directory), then `listen` (other nodes may have to ask this one) and `start_tasks` in any
-order, then `join` (become a member, open the state), `open_log` and `run`. A node that stays alone need not `listen`. A
-stop calls `leave`, `stop_serving` and `close`; each works at any point of the node's life.
+A start calls `open` (lock the directory) and `check_floor`, then `listen` (other nodes may have to ask this one) and
+`start_tasks` in any order, then `join` (become a member, open the state), `open_log` and `run`. A node that stays alone
+need not `listen`. A stop calls `leave`, `stop_serving` and `close`; each works at any point of the node's life.
 """
 
 from __future__ import annotations
@@ -17,12 +17,15 @@ from pathlib import Path
 from typing import Any
 
 import flotta_native
+from flotta_cluster.features import FLOOR
+from flotta_consensus import floor_check
 from flotta_consensus.api import Failpoints, Members, ReadReady, node_of, replica_id
 from flotta_consensus.core.effects import HostEvent
 from flotta_consensus.failpoints import from_environment
 from flotta_consensus.group_host import GroupHost, HostOptions
 from flotta_consensus.groups import HostClosed
 from flotta_consensus.identity import DataDirectory, IdentityError
+from flotta_consensus.levels import raise_to_floor
 from flotta_consensus.link_transport import LINK_KEEPALIVE_MS, LinkTransport
 from flotta_consensus.lost_files import watch_files
 from flotta_consensus.snapshot_files import SnapshotCorrupt
@@ -149,6 +152,17 @@ class GroupNode:
             failpoints=self._failpoints,
             report=lambda text: self._log_peer_event("peer", reason=text),
         )
+
+    async def check_floor(self, addresses: Iterable[str], *, has_holds: bool) -> None:
+        """Raise the data directory to the floor. StartupError if a recorded peer, or a process at one of these
+        addresses, prevents that."""
+        directory = self.directory
+        known = (*addresses, *floor_check.recorded_addresses(directory.peers))
+        await floor_check.check_peers(directory.stored, known, self.dial, has_holds=has_holds)
+        try:
+            raise_to_floor(directory)
+        except IdentityError as error:
+            raise StartupError(str(error)) from error
 
     async def listen(
         self,
@@ -308,10 +322,9 @@ class GroupNode:
         return ""
 
     def level(self) -> int:
-        """The highest level of commands that all members know; `NOT_HEARD` if one of them has never reported its own; 0
-        before `open_log`. A member exits at a command that it does not know."""
+        """The highest level of commands that all members know. A member exits at a command that it does not know."""
         if self.host is None:
-            return 0
+            return FLOOR
         return self.transport.levels.least(self.machine.members().nodes())
 
     async def leave(self) -> None:

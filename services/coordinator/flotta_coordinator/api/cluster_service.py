@@ -7,11 +7,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from flotta_cluster.errors import NotFound
-from flotta_cluster.features import Feature
+from flotta_cluster.features import FLOOR, Feature, below_floor_message
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.findings import note_of
 from flotta_cluster.health.kinds import Topic, topic_of, travels_as_advice
-from flotta_cluster.indexes.definitions import FIRST_EXTRACTION
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import cluster_pb2 as pb
 from flotta_proto.flotta import cluster_pb2_grpc
@@ -102,7 +101,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         await self._member.ready_session()
         state = self._member.store.state()
         node = state.nodes.get(request.node_id)
-        refusal = _refusal(request, state) or too_old(request, state)
+        refusal = _refusal(request, state)
         if node is None or refusal:
             return pb.NodeHeartbeatResponse(
                 accepted=False,
@@ -275,23 +274,6 @@ def _taken(request: pb.NodeHelloRequest, other: str) -> str:
     )
 
 
-def too_old(request: pb.NodeHeartbeatRequest, state: ClusterState) -> str:
-    """Why a node is refused because some tables are closed, or mirrors, and its release does not know that; empty if it
-    is not. It would let anybody with the internal token write closed tables, and end at the first entry of a mirror. It
-    may have been away when such a table was created."""
-    text = "which this node's release does not support: upgrade it"
-    if request.level < Feature.CREDENTIALS.level and any(table.options.closed for table in state.tables.values()):
-        return f"some tables are closed to clients without a token, {text}"
-    if request.level < Feature.MIRRORS.level and any(table.mirror is not None for table in state.tables.values()):
-        return f"some tables are mirrors, {text}"
-    if request.level < Feature.INDEXES.level and any(table.indexes for table in state.tables.values()):
-        return f"some tables have indexes, {text}"
-    specs = (index.spec for table in state.tables.values() for index in table.indexes)
-    if request.level < Feature.EXTENDED_INDEXES.level and any(spec.extraction != FIRST_EXTRACTION for spec in specs):
-        return f"some tables have indexes of a newer kind, {text}"
-    return ""
-
-
 def _refusal(request: pb.NodeHeartbeatRequest, state: ClusterState) -> str:
     """Why the heartbeat does not count; empty if it does."""
     node = state.nodes.get(request.node_id)
@@ -301,4 +283,6 @@ def _refusal(request: pb.NodeHeartbeatRequest, state: ClusterState) -> str:
         return f"{request.node_id} has not sent its hello yet"
     if node.store_id != request.store_id:
         return f"{request.node_id} is registered with data directory {node.store_id}, not {request.store_id}"
+    if request.level < FLOOR:
+        return below_floor_message(request.node_id)
     return ""

@@ -9,7 +9,7 @@ from urllib.parse import unquote
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
-from flotta_cluster.features import Feature
+from flotta_cluster.features import Feature, below_floor_message, is_below_floor
 from flotta_proto.flotta import gateways_pb2 as pb
 from flotta_proto.flotta import gateways_pb2_grpc
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
@@ -121,6 +121,8 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
     def _take(self, known: KnownGateways[T], process_id: str, info: T, *, leaving: bool) -> None:
         if leaving:
             known.bye(process_id)
+        elif is_below_floor(info.release):
+            raise PreconditionFailed(below_floor_message(info.address), ErrorInfo(ErrorReason.UPGRADE_REQUIRED))
         else:
             info.DiscardUnknownFields()  # `_check` does not limit them
             known.hear(process_id, info, self._member.clock.monotonic_ms())

@@ -39,7 +39,7 @@ from flotta_storage.history.memory import HISTORY_BYTES, Histories
 from flotta_storage.replicas.holds import LeaderHolds
 
 Levels = Callable[[Iterable[int]], int]
-"""The lowest level that the releases of these nodes know, by the nodes' numbers; below 0: one has reported none."""
+"""The lowest level that the releases of these nodes know, by the nodes' numbers."""
 
 
 @dataclass(slots=True, eq=False)
@@ -153,10 +153,8 @@ class Replica:
         return levels((*self.machine.members().nodes(), *others))
 
     def may_begin(self, feature: Feature, levels: Levels, nodes: Iterable[int]) -> bool:
-        """Whether the shard may begin to store rows that need a feature. It also waits for those of all `nodes` that
-        are known to be older, because the planner may still move a replica there."""
-        has_older_node = any(0 <= levels((node,)) < feature.level for node in nodes)
-        return self.level(levels) >= feature.level and not has_older_node
+        """Other `nodes` do not count: one that shares no shard with this one may never report its level."""
+        return self.level(levels) >= feature.level
 
 
 class ReplicaTable:

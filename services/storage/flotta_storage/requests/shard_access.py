@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from flotta_cluster.features import UNRECORDED_LEVEL, Feature
+from flotta_cluster.features import FLOOR, Feature
 from flotta_cluster.hashing import has_tags
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
@@ -145,7 +145,7 @@ class ShardAccess:
 
     def refuse_feature(self, request: Operation, gate: WriteGate, feature: Feature) -> Reply:
         """The reply to a request that needs a feature which the gate does not know."""
-        if feature.level > UNRECORDED_LEVEL and self.levels(()) < feature.level:  # this node's own limit
+        if feature.level > FLOOR and self.levels(()) < feature.level:  # this node's own limit
             return replies.needs_finish(request, feature.label)
         if feature.level >= Feature.CROSS_SHARD.level and gate.level >= 0:
             return replies.needs_upgrade(request, feature.label)

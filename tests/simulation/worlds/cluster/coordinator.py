@@ -25,7 +25,6 @@ from flotta_coordinator.api import (
     staged_tables_service,
     tables_service,
 )
-from flotta_coordinator.app import SPACE
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.group import GROUP, Coordinators
 from flotta_coordinator.group_skip import GroupSkip, draw_skip
@@ -39,6 +38,7 @@ from flotta_coordinator.planner_loop import PlannerLoop
 from flotta_coordinator.probes.address_probe import AddressProbe
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_coordinator.store import MetadataStore
+from flotta_coordinator.stored_nodes import SPACE
 from flotta_proto.flotta import (
     access_pb2_grpc,
     cluster_pb2_grpc,

@@ -14,6 +14,7 @@ from itertools import count
 from random import Random
 
 from flotta_cluster.errors import Unavailable
+from flotta_cluster.features import FLOOR_RELEASE
 from flotta_consensus.api import node_of
 from flotta_proto.flotta import roster_pb2 as pb
 from flotta_proto.flotta.gateways_pb2 import AnnounceRequest, Gateway
@@ -73,7 +74,9 @@ class RosterWorld(CoordinatorWorld):
     async def _write(self) -> None:
         for number in count():
             with suppress(Unavailable):
-                gateway = Gateway(gateway_id="g", address="g:1", roster_version=self._known.roster_version())
+                gateway = Gateway(
+                    gateway_id="g", address="g:1", release=FLOOR_RELEASE, roster_version=self._known.roster_version()
+                )
                 await self.call(GatewaysStub, "Announce", AnnounceRequest(gateway=gateway))
                 request = RegisterNodeRequest(node_id=f"n{number}", address=f"n{number}:1")
                 if (await self.call(CoordinatorStub, "RegisterNode", request)).success:

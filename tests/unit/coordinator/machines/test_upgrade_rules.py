@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from flotta_cluster.features import UNRECORDED_LEVEL, Feature
+from flotta_cluster.features import FLOOR
 from flotta_coordinator.core.commands.coordinator_commands import FinishUpgrade, FoundCluster
 from flotta_coordinator.core.commands.node_commands import HelloNode, NodeObservation, ObserveNodes
-from flotta_coordinator.core.commands.table_commands import CreateTable, InitShards
+from flotta_coordinator.core.commands.table_commands import InitShards
 from flotta_coordinator.core.state import ClusterState, NodeStatus
 from flotta_coordinator.core.transitions import apply
 from flotta_coordinator.core.upgrades.upgrade_rules import (
@@ -58,15 +58,10 @@ def view_of(state=STATE, *, members_level=NEXT, **changes):
 
 
 def test_level_in_use_only_rises():
-    assert level_in_use(UNRECORDED) == UNRECORDED_LEVEL
+    assert level_in_use(UNRECORDED) == FLOOR
     finished = after(STATE, FinishUpgrade(NEXT))
     assert level_in_use(finished) == NEXT and finished.decisions[-1].kind == "upgrade-finished"
     assert after(finished, FinishUpgrade(PREVIOUS), FinishUpgrade(NEXT)) == finished
-
-
-def test_ids_of_tables_show_a_level_that_was_never_logged():
-    assert level_in_use(after(UNRECORDED, CreateTable("old", 1, 1, ""))) == UNRECORDED_LEVEL
-    assert level_in_use(after(UNRECORDED, CreateTable("new", 1, 1, "", seed=1))) == Feature.SKIPPED_GROUPS.level
 
 
 def test_upgrade_without_a_hold_finishes_by_itself():

@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 from flotta_cluster.error_info import ErrorReason
 from flotta_coordinator import wire
-from flotta_coordinator.api.cluster_service import too_old
 from flotta_coordinator.core.commands.index_commands import (
     CreateIndex,
     DeclareIndex,
@@ -19,7 +18,7 @@ from flotta_coordinator.core.commands.table_commands import ReplaceTable, SetSha
 from flotta_coordinator.core.index_records import IndexedField, TableIndexSpec
 from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_coordinator.core.results import RejectCode
-from flotta_proto.flotta.cluster_pb2 import IndexReport, NodeHeartbeatRequest
+from flotta_proto.flotta.cluster_pb2 import IndexReport
 
 from tests.harness.cluster.planner_world import World
 from tests.unit.coordinator.table_steps import code_and_field, make, refused, seal, stage, world_of
@@ -146,9 +145,3 @@ def test_replacement_inherits_the_newest_indexes_despite_duplicates(world):
     seal(world, old, 0)
     indexes = world.state.table_named("users").indexes
     assert [(index.spec.name, index.ready) for index in indexes] == [("email", True), ("late", False)]
-
-
-def test_older_node_cannot_join_a_cluster_with_indexes(world):
-    assert not too_old(NodeHeartbeatRequest(level=21), world.state)
-    create(world, make(world, "users", 1), spec())
-    assert "some tables have indexes" in too_old(NodeHeartbeatRequest(level=21), world.state)

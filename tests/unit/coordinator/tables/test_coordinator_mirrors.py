@@ -7,10 +7,8 @@ from typing import Any
 
 import pytest
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.features import Feature
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator import wire
-from flotta_coordinator.api.cluster_service import too_old
 from flotta_coordinator.core.codec import decode, encode, to_plain
 from flotta_coordinator.core.commands.copy_commands import BeginCopy, HoldDefault, RestoredTable, RestoreTables
 from flotta_coordinator.core.commands.mirror_commands import (
@@ -36,7 +34,6 @@ from flotta_coordinator.core.operation_progress import running
 from flotta_coordinator.core.results import Applied, RejectCode
 from flotta_coordinator.core.state import MirrorRecord, OperationKind, Promotion, Table, TableOptions, Takeover
 from flotta_coordinator.core.tables.staged_tables import WRITES_MEANWHILE, staged
-from flotta_proto.flotta.cluster_pb2 import NodeHeartbeatRequest
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
@@ -503,14 +500,6 @@ def test_ordinary_table_keeps_its_stored_format(world: World) -> None:
     assert "mirror" not in to_plain(table)
     promoted = replace(table, mirror=MirrorRecord(ROME, SOURCE, 3, Promotion.UNSAFE))
     assert decode(Table, encode(promoted)) == promoted and encode(replace(promoted, mirror=None)) == encode(table)
-
-
-def test_earlier_release_node_is_refused_while_mirrors_exist(world: World) -> None:
-    old, new = NodeHeartbeatRequest(level=Feature.MIRRORS.level - 1), NodeHeartbeatRequest(level=Feature.MIRRORS.level)
-    assert not too_old(old, world.state)
-    mirror(world)
-    text = "some tables are mirrors, which this node's release does not support: upgrade it"
-    assert (too_old(old, world.state), too_old(new, world.state)) == (text, "")
 
 
 # --- what gateways report ---------------------------------------------------------------------------------------------

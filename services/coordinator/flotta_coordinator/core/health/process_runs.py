@@ -12,7 +12,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from flotta_cluster.features import UNRECORDED_LEVEL
 from flotta_cluster.health.cluster_finding import ClusterFinding, finding_of
 from flotta_cluster.health.kinds import (
     PROCESS_EXITED,
@@ -158,7 +157,7 @@ class ProcessRuns:
         for name in sorted(down):
             process = self._processes.get(name)
             if process is not None and process.failures:
-                level = process.report.level or UNRECORDED_LEVEL
+                level = process.report.level
             else:
                 reported = 0 if process is None else process.report.level
                 level = reported or heard_levels.get(name, used_level)

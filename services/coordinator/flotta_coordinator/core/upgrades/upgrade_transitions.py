@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from flotta_cluster.features import UNRECORDED_LEVEL, Feature
+from flotta_cluster.features import FLOOR
 
 from flotta_coordinator.core.commands.coordinator_commands import FinishUpgrade
 from flotta_coordinator.core.draft import Draft
@@ -16,11 +16,8 @@ from flotta_coordinator.core.state import ClusterState
 
 
 def level_in_use(state: ClusterState) -> int:
-    """The logged level. Some builds gave ids to tables before they logged any level, which shows theirs."""
-    if state.counters.level:
-        return state.counters.level
-    has_uids = any(table.uid for table in state.tables.values())
-    return Feature.SKIPPED_GROUPS.level if has_uids else UNRECORDED_LEVEL
+    """The logged level, or the floor until a leader has logged that."""
+    return max(state.counters.level, FLOOR)
 
 
 def finish_upgrade(draft: Draft, command: FinishUpgrade) -> Applied:
