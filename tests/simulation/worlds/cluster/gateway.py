@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 import grpc
+from flotta_cluster.features import FLOOR_RELEASE
 from flotta_cluster.health.health_call import CHECK, CUT_OFF, RELEASE, SERVING
 from flotta_gateway.dispatch.link_pool import LinkPool
 from flotta_gateway.gateway_core import GatewayCore
@@ -122,7 +123,7 @@ class GatewayProcess(ClusterNode):
         core.follow_map()
         supervisor.spawn("partitions", self._serve_health(core))
         if core.mirrors is not None:
-            own = Gateway(gateway_id=f"{self.name}-{self.incarnation}", address=self.address)
+            own = Gateway(gateway_id=f"{self.name}-{self.incarnation}", address=self.address, release=FLOOR_RELEASE)
             supervisor.spawn("other gateways", core.other_gateways.follow(own, mirrors=core.mirrors), critical=False)
         await supervisor.wait()
         await asyncio.Event().wait()
