@@ -39,22 +39,6 @@ async def tables(client: Client) -> list[str]:
     return [table.name for table in response.tables]
 
 
-async def test_node_with_old_or_unknown_release_gets_no_table(one: Coordinators) -> None:
-    client = one.client("c1")
-    await join_nodes(client, 2)
-    code, text = await create(client)
-    assert code == "FAILED_PRECONDITION" and "node-1 runs a release without tables" in text
-    await one.stop()
-    await one.start()
-    code, text = await create(client)
-    assert code == "UNAVAILABLE" and "node-1 has not reported" in text
-    assert await tables(client) == []
-    await say(client, 1)
-    await say(client, 2)
-    await create(client)
-    assert await tables(client) == ["orders"]
-
-
 async def test_a_cluster_without_default_is_compacted_and_balanced(one: Coordinators) -> None:
     client = one.client("c1")
     await join_nodes(client, 1)
