@@ -3,7 +3,7 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import pytest
 from flotta import (
@@ -19,7 +19,6 @@ from flotta_cluster.errors import InvalidArgument, Unauthenticated
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.cross_shard.commit import CrossShardCommits, _Commit
 from flotta_gateway.dispatch.permissions import Permissions
-from flotta_gateway.faces.flotta import face as flotta_face
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta.storage_pb2 import DECIDE, PREPARE, Reply
 from flotta_runtime.rpc.native_port import NativePort
@@ -171,17 +170,9 @@ def test_a_refusal_after_a_lost_answer_proves_nothing(client, monkeypatch):
     assert [name for name, _ in sent] == [ACROSS]
 
 
-@pytest.mark.parametrize(
-    "reason", ["`cross_shard_transactions` turned off", "does not support transactions across shards; upgrade it"]
-)
-def test_older_gateway_or_one_with_the_setting_off_refuses(served, client, monkeypatch, reason):
-    def earlier_face(context):
-        face = flotta_face(context)
-        return replace(face, services=[one for one in face.services if not one[2].endswith(ACROSS)])
-
+def test_gateway_with_the_setting_off_refuses(served, client):
+    reason = "`cross_shard_transactions` turned off"
     loop, cluster = served
-    if "upgrade" in reason:
-        monkeypatch.setattr("flotta_gateway.faces.flotta.face", earlier_face)
     client.transact(transfer("a", "b"))
     where = {"listen": ANY, "http_listen": ANY, "coordinators": (cluster.coordinator,)}
     gateway = loop.run(start_gateway(GatewaySettings(cross_shard_transactions=False, **where, **cluster.shared)))

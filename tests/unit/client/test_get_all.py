@@ -1,4 +1,4 @@
-"""`get_all` retries only the gets that need it, and reads table by table from an older gateway."""
+"""`get_all` retries only the gets that need it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator
 import flotta
 import pytest
 from flotta import AsyncClient, Consistency
-from flotta._async import table_gets
 from flotta._core.messages import get_request
 from flotta._core.requests.get_batches import serialised_table_gets
 from flotta_proto.flotta.kv_tables_pb2 import GetAllRequest
@@ -50,14 +49,3 @@ async def test_only_refused_gets_are_retried(client, gateway):
     gateway.tables.rows["orders"].script = [DOWN]
     with pytest.raises(flotta.UnavailableError, match="no leader"):
         await values(client)
-
-
-@pytest.mark.parametrize(("unknown_s", "asked"), [(3_600, [3]), (0, [3, 3])])
-async def test_older_gateway_is_read_table_by_table_and_asked_again_later(
-    client, gateway, monkeypatch, unknown_s, asked
-):
-    monkeypatch.setattr(table_gets, "UNKNOWN_S", unknown_s)
-    gateway.tables.knows_get_all = False
-    assert await values(client) == await values(client) == VALUES
-    assert gateway.tables.get_alls == asked
-    assert gateway.tables.rows["users"].batches == [2, 2]

@@ -1,12 +1,11 @@
 """`get_all`: gets of several tables in one request.
 
-The tables are read one after the other where that request cannot serve: with a gateway of 0.9.0 or
-older, more gets than a batch takes, or values that did not fit into the response.
+The tables are read one after the other where that request cannot serve: with more gets than a batch takes, or
+values that did not fit into the response.
 """
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from typing import Any, NamedTuple, TypeVar
 
@@ -27,7 +26,6 @@ from flotta._core.values import Values
 from flotta.errors import FlottaError, InternalError, InvalidArgumentError
 from flotta.models import Consistency, Duration, Entry, TableInfo
 from flotta.transport.methods import service
-from flotta.transport.status import Code, RpcError
 
 # The types of the values in the overloads of `get_all`.
 T1 = TypeVar("T1")
@@ -37,7 +35,6 @@ T4 = TypeVar("T4")
 T5 = TypeVar("T5")
 T6 = TypeVar("T6")
 _GET_ALL = service(kv_tables_pb2, "Kv", "get_all")["GetAll"]
-UNKNOWN_S = 10.0  # after a gateway did not know the method; then it is tried again
 
 
 class TableGet(NamedTuple):
@@ -125,12 +122,9 @@ async def _read_together(
     gets: Sequence[TableGet], template: bytes, attempts: Attempts
 ) -> Sequence[GetResponse | FlottaError | None]:
     """The final response to each get, or the error of its retry. None: it was not sent."""
-    unsent = [None] * len(gets)
     if not 0 < len(gets) <= BATCH_ITEMS:
-        return unsent
+        return [None] * len(gets)
     cluster = gets[0].calls.cluster
-    if time.monotonic() < cluster.get_all_unknown_until_s:
-        return unsent
     keys = [(get.table, get.key) for get in gets]
     flow = "/".join(sorted({table for table, _ in keys}))  # a table that is down delays only the calls that need it
 
@@ -141,19 +135,4 @@ async def _read_together(
             raise InternalError(f"the gateway returned {len(results)} results for {len(positions)} requests")
         return [result.get for result in results]
 
-    outcomes: list[GetResponse | FlottaError]
-    try:
-        outcomes = await gets[0].calls.send_all(len(gets), send, lambda _, response: (response, False), attempts)
-    except InvalidArgumentError as error:
-        if not _is_unknown_method(error):
-            raise
-        outcomes = [error] * len(gets)
-    if any(map(_is_unknown_method, outcomes)):  # also after a retry, which may have reached another gateway
-        cluster.get_all_unknown_until_s = time.monotonic() + UNKNOWN_S
-        return unsent
-    return outcomes
-
-
-def _is_unknown_method(outcome: GetResponse | FlottaError) -> bool:
-    cause = outcome.__cause__ if isinstance(outcome, FlottaError) else None
-    return isinstance(cause, RpcError) and cause.code is Code.UNIMPLEMENTED
+    return await gets[0].calls.send_all(len(gets), send, lambda _, response: (response, False), attempts)

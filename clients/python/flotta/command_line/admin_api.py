@@ -157,6 +157,6 @@ def _raise(status: int, answer: Any, key: str, *, reads: bool) -> NoReturn:
     error = kind(message, shard_id=str(body.get("shard_id") or ""), reason=str(body.get("reason") or ""))
     if body.get("effect") in tuple(Effect):
         error.effect = Effect(body["effect"])
-    elif status >= 500 and not reads:  # releases up to 0.9.0 report no effect
+    elif status >= 500 and not reads:  # as from a proxy
         error.effect = Effect.UNKNOWN
     raise error

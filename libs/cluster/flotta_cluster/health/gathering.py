@@ -224,7 +224,7 @@ def _of_cluster(answer: CoordinatorAnswer, cluster_id: str) -> CoordinatorAnswer
 def _without_duplicates(
     answers: Sequence[CoordinatorAnswer], others: Sequence[CoordinatorAnswer], *, are_guesses: bool
 ) -> Iterator[CoordinatorAnswer]:
-    """A follower of an earlier release does not say which member it is, so it may be among `others`, too."""
+    """A coordinator that was not identified as a member may be among `others`, too."""
     for answer in answers:
         if answer.member:
             yield answer

@@ -200,10 +200,6 @@ def test_admin_service_errors_are_explained(
         refusal = (status, {"error": "E", "message": "the reason"})
         monkeypatch.setattr(admin, "answer", lambda *asked, refusal=refusal: refusal)
         ended = flotta_cli(*verb.split(), *admin_sample(verb), FLOTTA_ADMIN=admin.url)
-        if (verb, status) == ("upgrade finish", 404):  # only an older release lacks that route
-            check_error(ended, Exit.CONDITION)
-            assert "runs an older release" in ended.stderr
-            continue
         is_read = verb in (*READS, *ASK_FIRST) and code is Exit.UNKNOWN  # nothing was begun that could be in doubt
         assert not is_read or "may have been" not in ended.stderr
         check_error(ended, Exit.UNAVAILABLE if is_read else code)

@@ -28,7 +28,6 @@ from flotta._core.request_ids import WriteIds
 from flotta._core.requests.attempts import Attempts
 from flotta._core.transactions.txn_accesses import TableAccesses
 from flotta._core.transactions.txn_routing import shards_of
-from flotta.errors import FlottaError
 from flotta.transport.methods import service
 
 _COMMIT_SHARED = service(pb, "CrossShard", "shared commits")["CommitShared"]
@@ -41,7 +40,7 @@ async def commit_blind(
     tables: Mapping[str, TableAccesses],
     attempts: Attempts,
 ) -> bool:
-    """Commit `txns`, which are the writes of `tables`. False: an older release has reported a lock as a conflict."""
+    """Commit `txns`, which are the writes of `tables`. Returns whether they were committed."""
     batcher = cluster.batcher
     if batcher.is_enabled and batcher.open_commits > 1 and calls.ids is not None:
         places = [(name, key) for name in txns for key in tables[name].written]
@@ -77,18 +76,12 @@ class _BlindCommit(SharedCommit[pb.CrossShardResponse]):
             request.tables.add(name=name).txn.CopyFrom(txn)
         retry_fields = cross_shard.retry_fields_of(self._home_id)
         sent_s = time.monotonic()
-        try:
-            response: pb.CrossShardResponse = await calls.cluster.exchange(
-                _COMMIT_SHARED, request, attempts, changes=True, retry_fields=retry_fields
-            )
-        except FlottaError as error:
-            if not (attempts.in_doubt and cross_shard.is_unimplemented(error)):
-                raise
+        response: pb.CrossShardResponse = await calls.cluster.exchange(
+            _COMMIT_SHARED, request, attempts, changes=True, retry_fields=retry_fields
+        )
+        ids.heard(response)
+        if attempts.in_doubt and response.status.code == Status.RATE_LIMITED:
             response = await cross_shard.retry_in_doubt(calls, request, attempts, retry_fields)
-        else:
-            ids.heard(response)
-            if attempts.in_doubt and response.status.code == Status.RATE_LIMITED:
-                response = await cross_shard.retry_in_doubt(calls, request, attempts, retry_fields)
         raise_unless_ok(response.status)
         cross_shard.note_tables(calls.cluster, txns, response, sent_s)
         return response

@@ -13,7 +13,6 @@ from functools import lru_cache, partial
 
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
-from flotta_cluster.requests.txn_checks import has_extended_puts
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, GetRequest, Status
 
@@ -39,7 +38,6 @@ from flotta.errors import (
     PreconditionFailedError,
 )
 from flotta.transport.methods import Method, service
-from flotta.transport.status import Code, RpcError
 
 _COMMIT_ACROSS = service(pb, "CrossShard", "transactions across shards")["Commit"]
 _COMMIT_KEYED = service(pb, "CrossShard", "transactions with a request_id")["CommitKeyed"]
@@ -77,7 +75,7 @@ async def answer_to(
     request.txn.CopyFrom(txn)
     sent_s = time.monotonic()
     response: pb.CommitResponse = await until_known(
-        calls, COMMIT, request, attempts, writes=bool(txn.success), proves_nothing=partial(_leaves_doubt, txn)
+        calls, COMMIT, request, attempts, writes=bool(txn.success), proves_nothing=partial(is_refused_as_spread, txn)
     )
     if table in cluster.job_queues.checked_tables and response.succeeded:
         cluster.job_queues.renew_check(table, table_of(response.status.shard_id), sent_s)
@@ -90,7 +88,7 @@ async def answer_to(
     try:
         return await _across_shards(calls, txns, attempts, options)
     except InvalidArgumentError as refusal:
-        if not is_unimplemented(refusal) and refusal.reason != ErrorReason.CROSS_SHARD_DISABLED:
+        if refusal.reason != ErrorReason.CROSS_SHARD_DISABLED:
             raise
         error = InvalidArgumentError(
             response.status.message, shard_id=response.status.shard_id, reason=ErrorReason.SEVERAL_SHARDS
@@ -149,16 +147,11 @@ async def _across_shards(
 async def retry_in_doubt(
     calls: AsyncCalls, request: pb.CrossShardRequest, attempts: Attempts, retry_fields: bytes
 ) -> pb.CrossShardResponse:
-    """Continue a shared commit under its request id, with the method that older gateways have too."""
+    """Continue a shared commit under its request id."""
     response: pb.CrossShardResponse = await until_known(
         calls, _COMMIT_ACROSS, request, attempts, writes=True, proves_nothing=_is_not_ok, retry_fields=retry_fields
     )
     return response
-
-
-def is_unimplemented(error: FlottaError) -> bool:
-    cause = error.__cause__
-    return isinstance(cause, RpcError) and cause.code is Code.UNIMPLEMENTED
 
 
 def note_layout(cluster: Cluster, name: str, table_id: str, shard_count: int) -> None:
@@ -199,12 +192,6 @@ async def _home_id(calls: AsyncCalls, commit: pb.CrossShardRequest, attempts: At
         if response.status.code != Status.NOT_FOUND:
             raise_unless_ok(response.status)
     return table_of(response.status.shard_id)
-
-
-def _leaves_doubt(txn: pb.Txn, response: pb.CommitResponse) -> bool:
-    """An older gateway refuses steps that a newer one may have committed."""
-    may_be_older = response.status.code == Status.INVALID_ARGUMENT and has_extended_puts(txn)
-    return may_be_older or is_refused_as_spread(txn, response)
 
 
 def _is_not_ok(response: pb.CrossShardResponse) -> bool:

@@ -25,7 +25,6 @@ class ClientState:
         self.job_queues = SharedQueueState()
         self.permit_queues: dict[Hashable, PermitQueue] = {}
         self.hot_keys: dict[Hashable, int] = {}  # of `reservations`: how long to reserve each
-        self.get_all_unknown_until_s = 0.0  # of `table_gets`
         self.bound_shapes: set[Hashable] = set()  # of `bound_checks`
         self.tagged_tables: set[str] = set()  # of `range_counts`; only a hint
         self.layouts: dict[str, tuple[str, int]] = {}  # of `cross_shard`: id and shard count, by table

@@ -56,9 +56,9 @@ def backup(
     if directory.rpartition("/")[2] in ("", "."):  # as in "daily/$DATE" without a date
         fail(f"DIRECTORY {directory!r} does not end in a name", Exit.USAGE, "name the new backup, as in daily/monday")
     body: dict[str, Any] = {"directory": directory, **({"tables": tables} if tables else {})}
-    if format_ != "flotta":  # earlier releases of the admin service know no such field
+    if format_ != "flotta":
         body["format"] = format_
-    if keep is not None:  # earlier releases refuse it
+    if keep is not None:
         body["keep_ms"] = duration_ms(keep, "--keep")
     if confirm_keep:
         if keep is None:
@@ -151,10 +151,10 @@ def restore(
     body: dict[str, Any] = {"directory": directory, "num_shards": shards, "replication_factor": replicas}
     if until is not None:
         body["until"] = iso_time(until, "--until", datetime.now().astimezone())
-    if tables:  # earlier releases of the admin service know no such field
+    if tables:
         body["tables"] = tables
         body["names"] = {tables[0]: name} if name is not None else {}
-    if credentials or credentials_only:  # earlier releases refuse these fields
+    if credentials or credentials_only:
         body["credentials_only" if credentials_only else "credentials"] = True
     if partial:
         body["partial"] = True
@@ -166,7 +166,6 @@ def restore(
 def _end_archives(service: Service, *, has_other_flags: bool) -> None:
     if has_other_flags:
         fail("--end cannot be combined with other actions", Exit.USAGE, "use two commands")
-    service.about = "--end needs a newer release of the admin service"
     service.not_now = "nothing was done; `flotta status` shows an archive that has stopped"
     ended = service.ask("post", "archive", "end", body={})
     places = ", ".join(ended["archives"])
@@ -261,7 +260,7 @@ def _show_tables(answer: Any) -> None:
 
 def _show(answer: Any) -> None:
     """Times are rounded to whole seconds so that each of them can be restored."""
-    has_full_backup = bool(answer.get("full_backup_ms"))  # of every table; earlier releases do not report it
+    has_full_backup = bool(answer.get("full_backup_ms"))  # of every table
     out = console()
     out.print(f"{answer['archive']}, {_size(answer['bytes'])}", soft_wrap=True, markup=False)
     if _has_window(answer):

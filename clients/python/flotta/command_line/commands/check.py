@@ -64,7 +64,7 @@ def check(
     if json_:
         print(json.dumps(answer, indent=2))
     else:
-        names = [shard.get("table", "default") for shard in answer["shards"]]  # earlier releases have no other one
+        names = [shard["table"] for shard in answer["shards"]]
         several = ["table"] if set(names) - {"default"} else []
         shown = table("shard", *several, "state", "replicas", "keys", "applied", "what")
         for shard, of_table in zip(answer["shards"], names, strict=True):

@@ -10,7 +10,6 @@ from typer import Option
 
 from flotta.command_line.commands.operations import Service, admin_command
 from flotta.command_line.support import Exit, explained, fail
-from flotta.errors import NotFoundError
 
 
 @admin_command("5s")
@@ -26,11 +25,7 @@ def console(
         flotta console --open
     """
     with explained(service.unreachable, "nothing was changed; try again"):
-        try:
-            made = service.api.post("admin", "console", "codes")
-        except NotFoundError as error:
-            text = f"the admin service at {service.url} has no console: {error}"
-            fail(text, Exit.NOT_FOUND, "it runs an older release: upgrade it, or use `flotta status`")
+        made = service.api.post("admin", "console", "codes")
     address = f"{service.url}/{made['path']}"
     print(json.dumps({"address": address}) if service.prints_json else address)
     if open_:

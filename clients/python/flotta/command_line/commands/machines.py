@@ -62,7 +62,6 @@ def retire(
     """
     service.unknown = "it may have started, and can safely be retried"
     if shrink:
-        service.about = f"{ABOUT}; an admin service of an older release lacks --shrink"
         service.not_now = "nothing was changed"
     machine = service.ask("post", "machines", name, "shrink" if shrink else "retire")
     if wait:

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import re
 import time
@@ -31,7 +30,7 @@ from flotta.command_line.support import (
 )
 from flotta.command_line.tables import PlainConsole, coloured, console, joined, table
 from flotta.command_line.times import local_time
-from flotta.errors import FlottaError, NotFoundError, RateLimitedError, UnavailableError
+from flotta.errors import FlottaError, RateLimitedError, UnavailableError
 
 POLL_S = 0.5
 SILENCE_S = 30.0  # how long the admin service may be silent during `--wait`
@@ -76,7 +75,6 @@ class Service:
         self.unreachable = start_hint(where.admin_from, named)
         self.unknown = "it may have started: check `flotta ops` before retrying"
         self.about = about or NOT_FOUND_HINT
-        self.if_older = ""  # the advice for a route that is only missing in older releases, and names nothing else
         self.not_now = about or "nothing was done; `flotta why SHARD|NODE` and `flotta ops` show what is blocking it"
         with explained(self.unreachable):
             timeout_ms = duration_ms(timeout, "--timeout")
@@ -94,10 +92,6 @@ class Service:
         with explained(self.unreachable, self.unknown, self.not_now, self.about):
             try:
                 return getattr(self.api, method)("admin", *path, **how)
-            except NotFoundError:
-                if self.if_older:
-                    fail(f"the admin service at {self.url} runs an older release", Exit.CONDITION, self.if_older)
-                raise
             except UnavailableError as error:
                 if self.api.answered:
                     fail(
@@ -112,11 +106,9 @@ class Service:
         print(json.dumps(answer, indent=2) if self.prints_json else printable(text))
 
     def findings(self, about: str) -> list[Any]:
-        """Problems and remarks about a node or a shard; all of them if `about` is empty. Earlier releases have none."""
-        with explained(self.unreachable, self.unknown), contextlib.suppress(NotFoundError):
-            findings: list[Any] = self.api.get("admin", "cluster", "findings", about=about)["findings"]
-            return findings
-        return []
+        """Problems and remarks about a node or a shard; all of them if `about` is empty."""
+        findings: list[Any] = self.ask("get", "cluster", "findings", about=about)["findings"]
+        return findings
 
 
 def admin_command(timeout: str, about: str = "") -> Callable[[Callable[..., None]], Callable[..., None]]:
@@ -328,10 +320,8 @@ def ops(
     shown = table("number", "what", "status", "done", "text", "by")
     for operation in operations:
         done = f"{operation['steps_done']}/{operation['steps_total']}"
-        text, by = (
-            operation["outcome"] or operation["text"],
-            operation.get("by", ""),
-        )  # earlier releases do not report who requested it
+        text = operation["outcome"] or operation["text"]
+        by = operation["by"]
         shown.add_row(str(operation["id"]), operation["operation"], coloured(operation["status"]), done, text, by)
     out = console()
     out.print(shown)
@@ -389,7 +379,7 @@ def _followed(service: Service, number: int, progress: Progress, seen: dict[str,
     for operation in answers(service, "ops", str(number)):
         if operation["status"] != "RUNNING":
             return operation
-        reason = operation.get("waits_for")  # earlier releases do not report it
+        reason = operation.get("waits_for")
         if reason and reason != seen.get("waits_for"):
             progress.console.print(_waiting(number, reason), soft_wrap=True)
         seen.update(operation)

@@ -32,7 +32,6 @@ def finish(service: Service) -> None:
         flotta upgrade finish
     """
     service.unknown = "it may be finished: run the command again"
-    service.if_older = "nothing was changed: upgrade all machines first, then run the command again"
     finished = service.ask("post", "upgrade", "finish")
     done = "nothing to finish" if finished["previous_level"] == finished["level"] else "the upgrade is finished"
     lines = [f"{done}: the cluster uses release level {finished['level']}"]

@@ -172,7 +172,7 @@ def checked(state: str, problems: list[str]) -> dict[str, Any]:
     replica = {"node_id": "node-1", "applied_index": 9, "keys": 5, "sha256": "00", "wrong": ""}
     silent = {**replica, "node_id": "node-2", "wrong": "it does not answer"}
     shard = {"shard_id": "shard-0", "state": state, "text": "what there is to say", "replicas": [replica, silent]}
-    return {"map_version": 12, "problems": problems, "shards": [shard]}
+    return {"map_version": 12, "problems": problems, "shards": [shard | {"table": "default"}]}
 
 
 @pytest.mark.parametrize(

@@ -107,7 +107,7 @@ def test_without_a_command_the_mirrors_are_listed(flotta_mirror: Run, admin: Fak
 
 
 def test_empty_list_explains_how_to_create_mirrors(flotta_mirror: Run, admin: FakeAdmin) -> None:
-    admin.answers = {LIST: [[]]}
+    admin.answers = {LIST: [[]], "GET /admin/cluster/findings": {"findings": []}}
     assert "mirror_source" in flotta_mirror().stdout
     assert json.loads(flotta_mirror("--json").stdout) == []
     assert flotta_mirror("promote --all").stdout == "there are no mirrors\n"
@@ -296,7 +296,6 @@ async def cluster(admin: FakeAdmin) -> AsyncIterator[FakeCluster]:
         ),
         ([mirror(table_id="t-other", problem="of another cluster")], "1 mirror", ""),
         ((503, {"message": "no leader"}), "1 mirror", ""),
-        ((404, {"message": "an earlier release"}), "1 mirror", ""),
     ],
 )
 async def test_status_reports_mirror_health(

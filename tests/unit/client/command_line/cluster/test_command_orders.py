@@ -13,7 +13,6 @@ from unittest import mock
 import pytest
 from flotta.command_line.commands import init
 from flotta.command_line.commands import operations as cli_orders
-from flotta.command_line.support import Exit
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
@@ -33,6 +32,7 @@ def operation(status: str = "RUNNING", done: int = 1, **changes: Any) -> dict[st
         "status": status,
         "begun_ms": 1,
         "ended_ms": None if status == "RUNNING" else 2,
+        "by": "",
         "steps_total": 4,
         "steps_done": done,
         "outcome": None if status == "RUNNING" else f"it is {status}",
@@ -107,8 +107,8 @@ def test_why_explains_a_shard(flotta_cli: Run, admin: FakeAdmin, shard_id: str) 
 
 
 def test_why_explains_a_node(flotta_cli: Run, admin: FakeAdmin) -> None:
-    """Also of an earlier release, which has no route for problems and notes."""
     admin.answers = {
+        "GET /admin/cluster/findings": {"findings": []},
         "GET /admin/nodes/node-2": {"node_id": "node-2", "status": "ALIVE", "address": "h:1"},
         "GET /admin/decisions": {"decisions": []},
     }
@@ -382,12 +382,6 @@ def test_the_console_is_opened_in_a_browser(flotta_cli: Run, admin: FakeAdmin, o
     assert ended.stdout.startswith(admin.url)
 
 
-def test_an_earlier_release_has_no_console(flotta_cli: Run) -> None:
-    ended = flotta_cli("console")
-    assert ended.exit_code == 1
-    assert "has no console" in ended.stderr and "it runs an older release: upgrade it" in ended.stderr
-
-
 def test_replicas_sets_the_replication_factor(flotta_cli: Run, admin: FakeAdmin) -> None:
     admin.answers = {"POST /admin/tables/orders/replication-factor": order(operation())}
     assert flotta_cli("table", "replicas", "orders", "0").exit_code == 2
@@ -472,11 +466,3 @@ def test_init_gives_up_on_shards_without_a_leader(flotta_cli: Run, admin: FakeAd
     ended = flotta_cli("init", "--wait-max", "1ms")
     assert (ended.exit_code, ended.stdout) == (4, "")
     assert "some have no leader yet" in ended.stderr
-
-
-def test_upgrade_finish_names_an_admin_service_of_an_older_release(flotta_cli: Run, admin: FakeAdmin) -> None:
-    admin.answers["POST /admin/upgrade/finish"] = (404, {"error": "NOT_FOUND", "message": "there is no route"})
-    result = flotta_cli("upgrade", "finish")
-    assert result.exit_code == Exit.CONDITION
-    assert f"the admin service at {admin.url} runs an older release" in result.stderr
-    assert "upgrade all machines first" in result.stderr
