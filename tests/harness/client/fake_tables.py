@@ -21,7 +21,6 @@ class FakeTables(tables_pb2_grpc.TablesServicer):
         self._tokens: dict[str, str] = {}
         self.rows: dict[str, Any] = {}  # by name, a gateway each
         self.made = 0
-        self.knows_get_all = True
         self.get_alls: list[int] = []  # items of each
         self.seen: list[Any] = []
         self.script: list[grpc.StatusCode | None] = []
@@ -118,8 +117,6 @@ class FakeTableKv(kv_tables_pb2_grpc.KvServicer):
 
     async def GetAll(self, request: Any, context: Any) -> Any:
         self._tables.get_alls.append(len(request.items))
-        if not self._tables.knows_get_all:
-            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "this gateway is of an older release")
         results = [kv_pb2.BatchResult(get=await self.Get(item, context)) for item in request.items]
         return kv_pb2.BatchResponse(results=results)
 
