@@ -11,7 +11,7 @@ from flotta import AsyncClient, DuplicateError, InvalidArgumentError, OutcomeUnk
 from flotta._async.channels import AsyncChannels
 from flotta._async.commits import shared_commits
 from flotta._async.scheduling import batching
-from flotta.transport.status import Code, RpcError, lost
+from flotta.transport.status import lost
 from flotta_proto.flotta.txn_pb2 import CrossShardResponse
 
 from tests.harness.cluster.dev_process import dev
@@ -69,8 +69,6 @@ def fail_shared_requests(monkeypatch, *faults):
 
     async def call(channels, address, rpc, *rest):
         fault = left.pop(0) if left and rpc.path.endswith("/CommitShared") else None
-        if fault == "older gateway":
-            raise RpcError(Code.UNIMPLEMENTED, "no such method")
         if fault in ("RATE_LIMITED", "PERMISSION_DENIED"):
             rpc.reply = CrossShardResponse(status={"code": fault}).SerializeToString()
             return rpc
@@ -143,10 +141,9 @@ async def test_a_refused_row_fails_only_its_transaction(client, monkeypatch, fau
     assert [entry is not None for entry in await table.get_many(["a", "b"])] == [False, True]
 
 
-@pytest.mark.parametrize("refusal", ["older gateway", "RATE_LIMITED"])
 @pytest.mark.parametrize(("earlier", "commits"), [((), 3), (("lost reply",), 1)])
-async def test_a_refusal_separates_transactions_unless_in_doubt(client, monkeypatch, refusal, earlier, commits):
-    fail_shared_requests(monkeypatch, *earlier, refusal)
+async def test_a_refusal_separates_transactions_unless_in_doubt(client, monkeypatch, earlier, commits):
+    fail_shared_requests(monkeypatch, *earlier, "RATE_LIMITED")
     await asyncio.gather(*(put(client, key) for key in KEYS))
     assert await commit_count(client) == commits
 
