@@ -137,7 +137,7 @@ class DuplicateError(PreconditionFailedError):
 
 
 class UpgradeRequiredError(PreconditionFailedError):
-    """A gateway or storage node runs a release that would ignore the request. Nothing was written."""
+    """A server runs a release that is too old for this client or request. Nothing was written."""
 
     reason = ErrorReason.UPGRADE_REQUIRED
 

@@ -8,6 +8,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import TracebackType
 from typing import Any, Self
 
+from flotta_cluster.features import FLOOR_RELEASE
+
 KEY = "an-admin-key"
 
 
@@ -15,6 +17,7 @@ class FakeAdmin:
     """`answers` maps "METHOD /path" to bodies, or to (status, body); a list is consumed, its last entry stays."""
 
     def __init__(self) -> None:
+        self.release = FLOOR_RELEASE
         self.answers: dict[str, Any] = {}
         self.operations: dict[str, int] = {}  # "METHOD /path" to the operation whose number is in a header
         self.asked: list[tuple[str, str, str]] = []  # method, target, body
@@ -40,6 +43,8 @@ class FakeAdmin:
         path = target.partition("?")[0]
         if key != KEY:
             return 401, {"error": "invalid_api_key", "path": path}
+        if path == "/livez":
+            return 200, {"status": "ok", "release": self.release}
         self.asked.append((method, target, body))
         response = self.answers.get(f"{method} {path}", (404, {"error": "NOT_FOUND", "message": f"Not found: {path}"}))
         if isinstance(response, list):

@@ -34,19 +34,16 @@ class _Roster(roster_pb2_grpc.RosterServicer):
 @asynccontextmanager
 async def earlier_peer(
     address: str, release: str | None, used_level: int | None = None, tls: grpc.ServerCredentials | None = None
-) -> AsyncIterator[None]:
-    """With a `used_level` it is a coordinator."""
+) -> AsyncIterator[int]:
+    """Yields its port. With a `used_level` it is a coordinator."""
     server = grpc.aio.server()
     health_pb2_grpc.add_HealthServicer_to_server(_Health(release), server)
     if used_level is not None:
         roster_pb2_grpc.add_RosterServicer_to_server(_Roster(used_level), server)
-    if tls is None:
-        server.add_insecure_port(address)
-    else:
-        server.add_secure_port(address, tls)
+    port = server.add_insecure_port(address) if tls is None else server.add_secure_port(address, tls)
     await server.start()
     try:
-        yield
+        yield port
     finally:
         await server.stop(None)
 

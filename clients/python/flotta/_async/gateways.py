@@ -50,6 +50,7 @@ from flotta.errors import (
     OutcomeUnknownError,
     UnansweredReadError,
     UnavailableError,
+    UpgradeRequiredError,
 )
 from flotta.transport.calls import SHORT, Kind, Metadata, Rpc
 from flotta.transport.methods import HEALTH, Method, service
@@ -247,6 +248,7 @@ class AsyncGateways(ClientState):
         """Back off after a failed attempt, or raise the caller's error if the message is not sent again."""
         if error.code is Code.UNAUTHENTICATED and self._has_new_token() and await self.rest(attempts):
             return  # nothing was done, and the gateway may know the token soon
+        self._check_release(address, error, attempts)
         is_lost = error.code in LOST
         is_read = not (traits.writes or traits.changes or attempts.in_doubt)
         if is_lost and self._channels.are_closed:
@@ -279,6 +281,11 @@ class AsyncGateways(ClientState):
         if not await self.rest(attempts):
             raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt, is_read=is_read)
 
+    def _check_release(self, address: str, error: RpcError, attempts: Attempts) -> None:
+        """Fail at once if the only gateway is too old. Another address may have a newer one."""
+        if error.is_too_old and not self._has_several:
+            raise self._unreachable_error(address, error, attempts.in_doubt) from None
+
     def _has_new_token(self) -> bool:
         return isinstance(self._token, TokenFile) and self._token.is_new()
 
@@ -291,6 +298,7 @@ class AsyncGateways(ClientState):
             try:
                 return address, await self._channels.stream(address, call, self._reach_s(attempts.left_s()))
             except RpcError as error:
+                self._check_release(address, error, attempts)
                 self.switch_from(address)
                 if not await self.rest(attempts):
                     raise self._unreachable_error(address, error, False) from None
@@ -318,6 +326,8 @@ class AsyncGateways(ClientState):
     def _unreachable_error(self, address: str, error: RpcError, in_doubt: bool) -> FlottaError:
         if self._channels.are_closed:
             return (OutcomeUnknownError if in_doubt else UnavailableError)(CLOSED)
+        if error.is_too_old and not in_doubt:
+            return UpgradeRequiredError(f"the gateway at {address} cannot be used: {error.details}")
         return unreachable_error(address, error.details, error.certificate, in_doubt, self._channels.tls)
 
 

@@ -1,7 +1,7 @@
 """Primatomic's client: the same calls and arguments, for a Flotta cluster.
 
 Invariant: a call that may have reached the cluster is retried only if it is idempotent. So retried changes carry a
-request id, by which the cluster deduplicates them. Gateways of earlier releases ignore it.
+request id, by which the cluster deduplicates them.
 """
 
 from __future__ import annotations

@@ -21,8 +21,10 @@ from flotta import errors
 from flotta._core import plaintext
 from flotta._sync.primitives import run_all
 from flotta.command_line.http_target import HttpTarget, failure_reason
+from flotta.transport.server_releases import why_unsupported
 
 ANSWER_BYTES_MAX = 64 << 20
+_LIVENESS = ("livez",)
 
 
 _ERRORS: dict[int, type[errors.FlottaError]] = {
@@ -133,10 +135,22 @@ class AdminApi:
             raise errors.InternalError(
                 f"the server at {where} is not the admin service: no JSON (HTTP {status})"
             ) from error
+        if status in (400, 404) and path != _LIVENESS:
+            self._check_release()
         self.answered = True
         if status != 200:
             _raise(status, parsed, self._key or self._token, reads=method == "GET")
         return parsed
+
+    def _check_release(self) -> None:
+        """A release that is too old refuses the routes and fields that it lacks, but does not name that cause."""
+        try:
+            probe = self._request("GET", _LIVENESS, {}, None)
+        except errors.FlottaError:
+            return  # the caller reports the refusal itself
+        if isinstance(probe, dict) and (problem := why_unsupported(str(probe.get("release")))):
+            where = self._target.url.geturl()
+            raise errors.UpgradeRequiredError(f"the admin service at {where} cannot be used: {problem}")
 
 
 def _raise(status: int, answer: Any, key: str, *, reads: bool) -> NoReturn:

@@ -16,6 +16,7 @@ from flotta_runtime.security.port_probe import diagnose
 from flotta_runtime.tls.process_tls import Tls
 
 from flotta._async.channels import AsyncChannels
+from flotta.errors import UpgradeRequiredError
 from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.status import Code, RpcError
 from flotta.transport.targets import proxy_for, target_of
@@ -58,6 +59,8 @@ async def _calls_to(
         try:
             done = await call_after_lookup(path, request, timeout_s)
         except RpcError as error:
+            if error.is_too_old:
+                raise UpgradeRequiredError(f"the server at {address} cannot be used: {error.details}") from error
             failures[error.details] = error
             code = Code.DEADLINE_EXCEEDED if error.is_connect_timeout and not error.is_lookup_slow else error.code
             return RpcAnswer(code.name, error.details, b"", error.trailers)

@@ -31,6 +31,7 @@ WRITE_HINT = "a write may have happened: read the key before retrying"
 NOTHING_DONE = "nothing was done; "
 """The beginning of hints that only holds if no part of the work is done."""
 KEY_HINT = "nothing was done; `flotta get KEY --head` shows the current version"
+UPGRADE_HINT = f"{NOTHING_DONE}see docs/reference/upgrading.md"
 REFUSED_HINT = (
     "nothing was done; if the table has moved to another cluster, write there, because the two cannot be merged; "
     "otherwise `flotta table list` shows the options of each table, and `flotta table set` changes them"
@@ -120,6 +121,7 @@ def explained(
         errors.InvalidArgumentError: (Exit.USAGE, USAGE_HINT),
         errors.AlreadyExistsError: (Exit.CONDITION, condition_hint),
         errors.VersionMismatchError: (Exit.CONDITION, condition_hint),
+        errors.UpgradeRequiredError: (Exit.CONDITION, UPGRADE_HINT),
         errors.PreconditionFailedError: (
             Exit.CONDITION,
             REFUSED_HINT if condition_hint is KEY_HINT else condition_hint,
@@ -268,7 +270,7 @@ def complete_from_map(kind: str, incomplete: str) -> list[str]:
     secrets = where.coordinator_secrets()
     try:
         overview = asyncio.run(gather((), where.coordinators, COMPLETION_TIMEOUT_MS, where.tls, secrets=secrets))
-    except errors.PermissionDeniedError:
+    except (errors.PermissionDeniedError, errors.UpgradeRequiredError):
         return []
     names = [node.node_id for node in overview.nodes] if kind in ("nodes", "both") else []
     names += [shard.shard_id for shard in overview.shards] if kind in ("shards", "both") else []

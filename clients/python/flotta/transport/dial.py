@@ -4,7 +4,7 @@ It does not run in the caller, so it survives a short timeout or an interrupt, a
 addresses of a name are tried concurrently with staggered starts, as in Happy Eyeballs (RFC 8305).
 
 Invariant: a connection is delivered only after a server has answered on it, even behind a proxy. Until then no request
-is sent, so none is in doubt.
+is sent, so none is in doubt. A server below the floor gets no request, because it could ignore a part of it.
 """
 
 from __future__ import annotations
@@ -21,13 +21,14 @@ from functools import partial
 from typing import Any, NamedTuple
 from urllib.parse import SplitResult, unquote_to_bytes
 
-from flotta_cluster.health.health_call import BLOCKED
+from flotta_cluster.health.health_call import BLOCKED, RELEASE
 from flotta_runtime.tls.process_tls import Tls
 
 from flotta._threads import Event, start_thread
 from flotta.transport.calls import Kind, Rpc
 from flotta.transport.core import Core
 from flotta.transport.methods import HEALTH
+from flotta.transport.server_releases import why_unsupported
 from flotta.transport.socket_errors import NO_SIGPIPE, describe
 from flotta.transport.status import Code, RpcError, not_sent
 from flotta.transport.targets import proxy_for, target_of
@@ -50,6 +51,7 @@ class _FailedAttempt(NamedTuple):
     reason: str
     is_late: bool
     blocked_by: str = ""
+    is_too_old: bool = False
 
 
 class _BlockedServerError(ValueError):
@@ -58,6 +60,10 @@ class _BlockedServerError(ValueError):
     def __init__(self, details: str, cause: str) -> None:
         super().__init__(details)
         self.cause = cause
+
+
+class _OldServerError(ValueError):
+    """The server reports a release that this client does not support."""
 
 
 class NameLookup:
@@ -154,7 +160,8 @@ class _Dial:
             is_late = isinstance(error, TimeoutError)
             reason = f"no answer within {CONNECT_S:.1f} s" if is_late else describe(error)
             blocked_by = error.cause if isinstance(error, _BlockedServerError) else ""
-            self._failures.append(_FailedAttempt(is_connected, reason, is_late, blocked_by))
+            is_too_old = isinstance(error, _OldServerError)
+            self._failures.append(_FailedAttempt(is_connected, reason, is_late, blocked_by, is_too_old))
             if len(self._failures) == len(self._places):
                 self._finish(self._failure(max(self._failures)))
         finally:
@@ -182,6 +189,7 @@ class _Dial:
         reason = f"through the proxy: {attempt.reason}" if is_proxied else attempt.reason
         failure = not_sent(reason)
         failure.is_proxied = is_proxied
+        failure.is_too_old = attempt.is_too_old
         if attempt.blocked_by:
             failure.trailers = {BLOCKED: attempt.blocked_by}
         failure.is_connect_timeout = attempt.is_late and not is_proxied  # the proxy may be the silent one
@@ -233,5 +241,7 @@ def _probe(wire: Wire) -> None:
         if cause := probe.trailers.get(BLOCKED):
             raise _BlockedServerError(probe.failure.details, cause)
         raise ValueError(probe.failure.details)
+    if problem := why_unsupported(probe.trailers.get(RELEASE, "")):
+        raise _OldServerError(problem)
     if not wire.core.is_usable():
         raise ValueError(wire.core.ended or "the server accepts no calls")

@@ -40,13 +40,14 @@ class RpcError(Exception):
     prevents a connection, if one is known. `is_failover`: the gateway is silent or cut off, and the call should move to
     another one. `is_connect_timeout`: the server did not answer while the connection was being made.
     `is_lookup_slow`: looking its name up took most of that time. `is_proxied`: the connection was to go through a
-    proxy.
+    proxy. `is_too_old`: the server's release is not supported.
     """
 
     others_answered = is_failover = False
     is_connect_timeout = False
     is_lookup_slow = False
     is_proxied = False
+    is_too_old = False
     certificate = ""
 
     def __init__(

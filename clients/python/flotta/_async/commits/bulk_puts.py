@@ -35,7 +35,6 @@ from flotta.errors import (
     InvalidArgumentError,
     PayloadTooLargeError,
     PreconditionFailedError,
-    UnavailableError,
 )
 from flotta.models import Duration
 
@@ -170,19 +169,10 @@ def _remember_layout(calls: AsyncCalls, response: pb.CommitResponse) -> None:
 
 
 async def _commit_whole(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> None:
-    while True:
-        response = await _answer_to_whole(calls, txn, copy.copy(attempts))
-        raise_unless_ok(response.status)
-        if response.succeeded:
-            return
-        keys = [compare.key for compare in txn.compares]
-        with nothing_written():  # across shards, an older release also reports a locked key as a conflict
-            if isinstance(response, pb.CommitResponse) or any(
-                await calls.get_many(keys, lambda: attempts.left_s() * 1e3, head_only=True)
-            ):
-                raise AlreadyExistsError(_EXISTS, shard_id=response.status.shard_id)
-        if not await calls.cluster.rest(attempts):
-            raise UnavailableError("nothing was written: other transactions kept some of the keys locked")
+    response = await _answer_to_whole(calls, txn, copy.copy(attempts))
+    raise_unless_ok(response.status)
+    if not response.succeeded:
+        raise AlreadyExistsError(_EXISTS, shard_id=response.status.shard_id)
 
 
 async def _answer_to_whole(

@@ -466,3 +466,13 @@ def test_init_gives_up_on_shards_without_a_leader(flotta_cli: Run, admin: FakeAd
     ended = flotta_cli("init", "--wait-max", "1ms")
     assert (ended.exit_code, ended.stdout) == (4, "")
     assert "some have no leader yet" in ended.stderr
+
+
+@pytest.mark.parametrize("status", [400, 404])
+def test_refusal_of_an_unsupported_admin_service_names_its_release(flotta_cli: Run, admin: FakeAdmin, status) -> None:
+    admin.answers["POST /admin/upgrade/finish"] = (status, {"message": "not known here"})
+    assert "not known here" in flotta_cli("upgrade", "finish").stderr
+    admin.release = "0.9.0"
+    ended = flotta_cli("upgrade", "finish")
+    assert ended.exit_code == 3
+    assert f"the admin service at {admin.url} cannot be used: it runs Flotta 0.9.0" in ended.stderr
