@@ -65,6 +65,8 @@ __all__ = [
     "LoopWatchdog",
     "Membership",
     "NodeScan",
+    "Page",
+    "PageRefused",
     "Polled",
     "Quota",
     "RaftHost",
@@ -89,7 +91,6 @@ __all__ = [
     "simple_txn_keys",
     "snappy_pack",
     "snappy_unpack",
-    "take_rows",
 ]
 
 # Kinds of `Polled.applies`.
@@ -160,33 +161,6 @@ def read_rows(
     """Step a RocksDB iterator forward at least once, and append its rows to `block`. It ends at a position whose row is
     not appended: after a step of `long_ns`, at the iterator's end, at a key from `stop` on, or when the row does not
     fit into `room` (rows, bytes). Returns the appended bytes, and when the last step began."""
-
-def take_rows(
-    rows: Sequence[tuple[bytes, bytes]],
-    key_at: int,
-    owned: Sequence[bool],
-    group_ms: int,
-    wall_ms: int | None,
-    rows_left: int,
-    bytes_left: int | None,
-    is_empty: bool,
-    keys_only: bool,
-    count_only: bool,
-    positions_only: bool,
-    positions: Sequence[bytes],
-) -> tuple[bytes, int, int, int, bool]:
-    """The next rows of a scan, from (stored key, stored value) pairs.
-
-    - Rows that have expired at `group_ms` are left out, and so are those that the shard does not own. `owned` has a
-      flag for each row; empty: the shard owns all.
-    - A user's key begins at position `key_at` of the stored key.
-    - `positions` has each row's position in an index, which replaces its key in `ScanPart.keys`; empty: key order.
-    - At most `rows_left` rows and `bytes_left` bytes are taken. With `bytes_left` None one row of any length is taken,
-      if the page `is_empty` so far.
-
-    Returns a serialised `ScanPart` with only keys and entries, the number of rows taken, their bytes, the position of
-    the next pair, and whether the scan stopped at a row that has expired by `wall_ms`, but not by `group_ms`.
-    ValueError if a row has an unknown format."""
 
 _KeyRanges: TypeAlias = tuple[bytes, Sequence[bytes], bytes, bytes, bool]  # prefix, heads, start, end, reverse
 _Rows: TypeAlias = Iterator[tuple[bytes, bytes]]
@@ -365,6 +339,34 @@ class _Chunk(Protocol):
         """The stored keys of a span that a count by blocks has to read."""
     def stream_rest(self, place: int, cut: bytes, /) -> _Rows:
         """The keys of the scan from the tail at which a count by blocks has ended early."""
+
+class PageRefused(Exception):
+    """Its arguments are the name of the reason, and for a limit the field, its size and that limit."""
+
+@final
+class Page:
+    """A page of a scan or a query, without I/O. The router drives the same object for its attempt."""
+
+    def __new__(cls, scan: bytes, range: bytes, index_id: int, rows_max: int, bytes_max: int) -> Page:
+        """From a `ScanRequest`, and a `QueryRange` that is empty or replaces its bounds. `index_id` 0: the range is one
+        of keys. The request may ask for at most `rows_max` and `bytes_max`. Raises PageRefused."""
+    @property
+    def kind(self) -> Any:
+        """The `OperationKind` of its request to a shard."""
+    @property
+    def tags(self) -> list[bytes]:
+        """Each row has one of these, if its table has tags. Empty: any."""
+    @property
+    def is_empty(self) -> bool:
+        """Whether no key is in its range."""
+    def request(self, share: float, headroom: float) -> bytes:
+        """The `ScanRange` for a shard with this share of the keys. Its rows may take `headroom` times that share of the
+        page's bytes."""
+    def merge(self, parts: Sequence[bytes]) -> tuple[list[tuple[bytes, bytes]], int, bytes, int]:
+        """From `ScanPart`s that cover each key once: the sort key and `KeyValue` of each row, the count, the rest, and
+        what is `Missing`. ValueError if a part is malformed."""
+    def response(self, parts: Sequence[bytes]) -> bytes:
+        """Like `merge`, as a `ScanResponse`. Raises PageRefused if the token is of another table than the parts."""
 
 @final
 class ScanReader:
@@ -1092,7 +1094,7 @@ class FastPathRouter:
         *,
         is_mirror: bool = False,
         writable_id: str | None = None,
-        indexes: dict[str, tuple[int, list[tuple[str, int]], bytes]] = ...,
+        indexes: dict[str, tuple[int, bytes]] = ...,
         has_unique_index: bool = False,
     ) -> None:
         """Set the routes of a table. A route is (the first bytes of each request, the leader's address or "", the
@@ -1138,10 +1140,10 @@ class FastPathRouter:
         """Count a request that Python handles. (0, 0) if both rates allow it. Otherwise the milliseconds until the
         tenant's rate allows one, and until the principal's does."""
     def limit_pages(self, rows_max: int, page_bytes_max: int, bytes_max: int) -> None:
-        """Serve scans of one shard from now on. The first two limits are for one page. `bytes_max` is the memory of the
-        router's pages. With `rows_max` 0, Python makes all pages."""
+        """Serve scans from now on. The first two limits are for one page. `bytes_max` is the memory of the
+        router's pages. With `rows_max` 0, it takes none."""
     def set_stalled(self, shard_id: str, is_stalled: bool) -> None:
-        """Python makes the pages that need a stalled shard."""
+        """The router declines the pages that need a stalled shard."""
     def page_bytes(self) -> int:
         """The memory that is reserved for the router's pages."""
     def calls_open(self) -> int: ...

@@ -15,7 +15,6 @@ from scripts.generate.python_constants import PythonConstants
 # Rust module: message or enum. If one piece of code serves several, they must agree on the numbers that it uses.
 TYPES = {
     "add_step": "flotta.txn.v1.AddStep",
-    "any_of": "flotta.indexes.v1.QueryRequest.AnyOf",
     "armada_key_value": "mvcc.v1.KeyValue",
     "armada_range": "regatta.v1.RangeResponse",
     "batch_request": "flotta.kv.v1.BatchRequest",
@@ -60,6 +59,7 @@ TYPES = {
     "put_request": "kvdb.gateway.PutRequest",
     "put_step": "flotta.txn.v1.PutStep flotta.txn.v1.PutUnlessStep",
     "put_unless": "flotta.txn.v1.PutUnlessStep",
+    "query_range": "flotta.indexes.v1.QueryRange",
     "query_request": "flotta.indexes.v1.QueryRequest",
     "read_barrier": "flotta.storage.v1.ReadBarrier",
     "read_mode": "kvdb.gateway.ReadMode",

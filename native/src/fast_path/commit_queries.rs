@@ -44,7 +44,7 @@ fn key_with_tag(tag: &[u8]) -> Option<Vec<u8>> {
 
 fn compare_of(read: IndexRead<'_>, table: &Table) -> Option<IndexCompareBuf> {
     let name = std::str::from_utf8(read.index()).ok()?;
-    let &(index_id, _, _) = table.indexes.get(name)?;
+    let &(index_id, _) = table.indexes.get(name)?;
     let has_valid_rows =
         read.keys().count() == read.versions().count() && read.keys().all(|key| key.len() <= KEY_BYTES_MAX);
     if index_id != read.index_id() || !has_valid_rows {

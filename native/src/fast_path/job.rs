@@ -2,10 +2,10 @@
 
 use super::commit_attempt::Commit;
 use super::delivery::Delivery;
-use super::page::Page;
 use super::quota::Meter;
 use super::reply::Reply;
 use super::request::Kind;
+use super::routed_page::RoutedPage;
 use super::routes::Route;
 use crate::proto::{put_head, varint_len, PREFIX_BYTES};
 use crate::schema::batch_response;
@@ -57,7 +57,7 @@ impl Part {
 pub enum Work {
     Single,
     Batch,
-    Scan(Box<Page>),
+    Scan(Box<RoutedPage>),
     /// A transaction across shards. The job's `parts` are the requests of its present stage.
     Commit(Box<Commit>),
 }

@@ -1,6 +1,6 @@
 //! The links of a gateway to storage nodes: the router's open requests on each, and its next frame.
 
-use super::request::{Kind, Request};
+use super::request::Request;
 use super::routes::Route;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -20,8 +20,6 @@ pub struct Frame {
 pub struct Link {
     pub address: Arc<str>,
     pub has_answered: bool,
-    /// The kinds of merged scans that the node's release lacks.
-    pub unknown_kinds: Vec<Kind>,
     frame: Vec<u8>,
     numbers: Vec<u64>,
     /// Requests whose replies are awaited, and their bytes.
@@ -72,12 +70,6 @@ impl Links {
 
     pub fn get_mut(&mut self, number: u64) -> Option<&mut Link> {
         self.by_number.get_mut(&number)
-    }
-
-    pub fn note_unknown_kind(&mut self, number: u64, kind: Kind) {
-        if let Some(link) = self.get_mut(number).filter(|link| !link.unknown_kinds.contains(&kind)) {
-            link.unknown_kinds.push(kind);
-        }
     }
 
     /// The link for a request: to the leader, or for some reads to any replica. None: no link leads there.

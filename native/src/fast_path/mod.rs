@@ -3,7 +3,7 @@
 //!
 //! At a gateway, `router` handles a call from its arrival to its response:
 //! - `request` parses it, with `context`, `options`, `txn_checks` and `canonical`. `scan_call` does that for scans,
-//!   with `page`, `page_merge`, `scan_request` and `query`.
+//!   with `scan_request`. A `page` and its `page_token` also serve Python's scanner; `routed_page` is the router's.
 //! - `permissions`, `quota` and `rates` admit it. `counts` and `callers` record its metrics.
 //! - `routes` finds its shards, and `links` batches the requests for each node.
 //! - `job` tracks the `delivery` of each, and `reply` turns their replies into the response.
@@ -45,17 +45,17 @@ pub mod node_scan;
 pub mod options;
 pub mod overdue;
 pub mod page;
-pub mod page_merge;
+pub mod page_token;
 pub mod permissions;
 pub mod put_txns;
 pub mod puts;
-pub mod query;
 pub mod quota;
 pub mod rates;
 pub mod recent_ids;
 pub mod recent_locks;
 pub mod reply;
 pub mod request;
+pub mod routed_page;
 pub mod router;
 pub mod routes;
 pub mod scan_call;

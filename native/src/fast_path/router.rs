@@ -16,17 +16,16 @@ use super::job::{CallAttempts, Job, Owner, Part, Work};
 pub use super::links::Frame;
 use super::links::{Link, Links};
 use super::overdue::Overdue;
-use super::page::Pages;
 use super::permissions::Permissions;
 use super::quota::{Meter, Usage};
 use super::rates::Rates;
 use super::reply::Reply;
 pub use super::request::DEFAULT_TABLE;
 use super::request::{read, Kind, Limits, Method, Request};
+use super::routed_page::Pages;
 use super::routes::Table;
-use crate::messages;
 use crate::proto::{number_in, Fields, Value, PREFIX_BYTES};
-use crate::schema::{code, reply, reply_frame, scan_response};
+use crate::schema::{reply, reply_frame, scan_response};
 use bytes::Bytes;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -97,7 +96,7 @@ pub struct Router<T> {
     homes: HashMap<u64, Home>,
     /// The Raft groups that may be down. Neither the router nor Python locks keys for their transactions.
     suspects: HashSet<u64>,
-    /// The ids of the shards that have failed a read, which now waits for them. Python makes the pages that need them.
+    /// The ids of the shards that have failed a read, which now waits for them. The scanner takes the pages that need them.
     pub stalled_shards: HashSet<Box<[u8]>>,
     pub links: Links,
     jobs: HashMap<u64, Job<T>>,
@@ -281,11 +280,6 @@ impl<T> Router<T> {
             return;
         }
         let is_accepted = matches!(delivery, Delivery::Replied(reply) if Reply::read(reply).is_some());
-        if let Work::Scan(page) = &job.work {
-            if !is_accepted && page.is_merged() && is_invalid_argument(delivery) {
-                self.links.note_unknown_kind(part.link, page.merged_kind());
-            }
-        }
         if !is_accepted && !matches!(job.work, Work::Scan(_)) {
             self.overdue.note(call, place, part);
         }
@@ -338,7 +332,7 @@ impl<T> Router<T> {
         for call in std::mem::take(&mut self.changed) {
             let Some(job) = self.jobs.get_mut(&call) else { continue };
             if let Work::Scan(page) = &job.work {
-                // Python makes the page from the start, and needs no further replies.
+                // The scanner asks each shard again, and needs no further replies.
                 self.rates.give_back(page.caller());
                 for part in job.parts.iter().filter(|part| part.delivery.is_none()) {
                     self.attempts.remove(&part.number);
@@ -501,10 +495,6 @@ fn usage_of(request: &Request<'_>) -> Usage {
     let keys =
         if matches!(request.kind, Kind::Txn | Kind::ReadTxn) { Fields(request.value).count() } else { 1 };
     [1, written as u64, keys as u64]
-}
-
-fn is_invalid_argument(delivery: &Delivery) -> bool {
-    matches!(delivery, Delivery::Replied(reply) if messages::Reply(reply).code() == code::INVALID_ARGUMENT)
 }
 
 fn number_of(reply: &[u8]) -> u64 {

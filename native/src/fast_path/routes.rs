@@ -29,8 +29,8 @@ impl Route {
     }
 }
 
-/// The ready indexes by name: the id, the path and type of each field, and the serialised definition.
-pub type Indexes = HashMap<String, (u64, Vec<(String, usize)>, Vec<u8>)>;
+/// The ready indexes by name: the id, and the serialised definition.
+pub type Indexes = HashMap<String, (u64, Vec<u8>)>;
 
 #[derive(Debug, Default)]
 pub struct Table {

@@ -1,15 +1,19 @@
-//! Reads the scans and index queries of clients.
-//!
-//! Invariant: as in `request`, a call that is malformed or unusual is `None`.
+//! Reads the calls for scans and index queries that the router can take: those of a table's present rows, whose
+//! caller has sent the range of a query along.
 
-use super::page::{Page, Pages};
-use super::query::Query;
-use super::request::{read_named, Kind, Limits, Method, Request};
+use super::context::Context;
+use super::options::ReadOptions;
+use super::page::Page;
+use super::request::{read_named, Kind, Limits, Method, Request, DEFAULT_TABLE};
 use super::routes::Table;
-use crate::proto::{Fields, Value};
-use crate::schema::{query_request, scan_request, table_scan};
+use super::scan_request::{PageLimits, QueryRange, ScanRequest};
+use crate::proto::{once, Fields, Value};
+use crate::schema::{query_request, read_options, scan_request, table_scan};
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+
+/// More than any query has. A range is copied for each node, and only they check it.
+const RANGE_BYTES_MAX: usize = 2 << 20;
 
 /// The same number for all scans and queries of one table, and another for its counts. A count can take long, and a
 /// short page must not wait behind those. Both messages begin with the table's name.
@@ -45,31 +49,61 @@ fn field_of(message: &[u8], field: u64) -> Option<Value<'_>> {
     Fields(message).map_while(|one| one).find(|(number, _)| *number == field).map(|(_, value)| value)
 }
 
-/// The table, or `None` for the one of KvDB's clients, the page and its request.
+/// The table, the page, and its request to the nodes, as a SCAN_SHARDS without a range.
 pub fn read_scan<'a>(
     method: Method,
     message: &'a [u8],
     limits: Limits,
-    pages: &Pages,
+    page_limits: PageLimits,
     tables: &HashMap<Box<str>, Table>,
-) -> Option<(Option<&'a str>, Page, Request<'a>)> {
-    let mut table = None;
-    let mut scan = message;
-    let mut query = None;
-    if method.kind == Some(Kind::ScanIndex) {
-        let read = query.insert(Query::read(message, tables)?);
-        table = Some(read.table);
-        scan = read.scan;
-    } else if method.names_table {
-        let (name, inner) = read_named(message, table_scan::TABLE, table_scan::SCAN)?;
-        table = Some(name);
-        scan = inner;
-    }
-    let (page, request) = Page::read_with(scan, pages, query.as_ref())?;
-    if limits.has_spans && !request.trace.parent.is_empty() {
+) -> Option<(&'a str, Page, Request<'a>)> {
+    let ((table, scan), query) = match method.kind {
+        Some(Kind::ScanIndex) => read_query(message, tables)?,
+        _ if method.names_table => {
+            (read_named(message, table_scan::TABLE, table_scan::SCAN)?, QueryRange::default())
+        }
+        _ => ((DEFAULT_TABLE, message), QueryRange::default()),
+    };
+    let scan = ScanRequest::read(scan)?;
+    let Context { caller, trace, .. } = Context::read(scan.context)?;
+    let has_session =
+        Fields(scan.options).flatten().any(|(number, _)| number >= read_options::SESSION_REVISION);
+    // Skipping takes several rounds.
+    if has_session
+        || scan.skip > 0
+        || page_limits.rows_max == 0
+        || (limits.has_spans && !trace.parent.is_empty())
+    {
         return None;
     }
-    Some((table, page, request))
+    let page = Page::new(&scan, &query, page_limits).ok().filter(|page| !page.is_empty)?;
+    let read = ReadOptions::read(scan.options)?;
+    let merged_kind = if query.heads.is_empty() { Kind::ScanShards } else { Kind::ScanShardsExtended };
+    Some((table, page, Request { kind: merged_kind, caller, trace, read, ..Request::default() }))
+}
+
+/// The table and the scan of a query, and its range if that was made for the index which the table has now.
+fn read_query<'a>(
+    message: &'a [u8],
+    tables: &HashMap<Box<str>, Table>,
+) -> Option<((&'a str, &'a [u8]), QueryRange<'a>)> {
+    let mut seen = 0;
+    for field in Fields(message) {
+        match field?.0 {
+            query_request::VALUES | query_request::ANY_OF => {}
+            query_request::SNAPSHOT | query_request::WANTS_POSITION | query_request::WANTS_POSITIONS => {
+                return None
+            }
+            number => once(&mut seen, number)?,
+        }
+    }
+    let text = |field| std::str::from_utf8(bytes_of(message, field)).ok();
+    let table = text(query_request::TABLE)?;
+    let (index_id, definition) = tables.get(table)?.indexes.get(text(query_request::INDEX)?)?;
+    let range =
+        Some(bytes_of(message, query_request::RANGE)).filter(|range| range.len() <= RANGE_BYTES_MAX)?;
+    let range = QueryRange::read(range, *index_id).filter(|range| range.definition == definition)?;
+    Some(((table, bytes_of(message, query_request::SCAN)), range))
 }
 
 #[cfg(test)]

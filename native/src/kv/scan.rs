@@ -1,5 +1,4 @@
-//! Turns the rows of a scan into the messages of clients, until a chunk of the scan is full
-//! (`scans/scan_cursor.py`).
+//! Turns the rows of a scan into the messages of clients, until a chunk of the scan is full.
 
 use super::stored::{Head, ROW_HEAD};
 use crate::proto::{bytes_field_len, number_field_len, put_bytes, put_head, put_number, put_optional};
@@ -14,13 +13,6 @@ pub struct Capacity {
     pub rows: usize,
     pub bytes: Option<usize>,
     pub is_empty: bool, // the chunk has no row yet
-}
-
-#[derive(Clone, Copy)]
-pub struct Wanted {
-    pub group_ms: u64,
-    pub wall_ms: Option<u64>, // the clock's time: a row that has expired by it, but not by group time, ends the chunk
-    pub form: Form,
 }
 
 /// What a chunk has of each row.
@@ -54,9 +46,6 @@ pub struct Taken {
     /// The keys and entries of the taken rows, as fields of a `flotta.storage.v1.ScanPart`. Empty in a count.
     pub block: Vec<u8>,
     pub count: usize,
-    pub bytes: usize,
-    pub end: usize, // the position of the first row that is left for the next chunk
-    pub overdue: bool,
 }
 
 impl Taken {
@@ -96,44 +85,15 @@ impl Taken {
             put_key_value(&mut self.block, scan_part::ENTRIES, key, value, &head, omitted);
         }
         *room = Capacity { rows: room.rows - 1, bytes: room.bytes.map(|left| left - size), is_empty: false };
-        self.bytes += size;
         self.count += 1;
         Some(true)
     }
 }
 
-/// `key_at`: where the user's key begins in a stored key. `owned`: for each row whether the shard has it; empty: it has
-/// all. `positions`: for each row its place in the order of an index; empty: the order is that of the keys. Returns
-/// `None` if a row has another format.
-pub fn take<'a>(
-    rows: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
-    key_at: usize,
-    owned: &[bool],
-    positions: &[&[u8]],
-    wanted: Wanted,
-    mut room: Capacity,
-) -> Option<Taken> {
-    let mut taken = Taken::default();
-    taken.reserve(wanted.form, rows.clone());
-    for (place, (row_key, row)) in rows.enumerate() {
-        let head = Head::of(row)?;
-        let expired = |now_ms: u64| head.is_expired(now_ms);
-        if !owned.is_empty() && !*owned.get(place)? || expired(wanted.group_ms) {
-            taken.end = place + 1;
-            continue;
-        }
-        if wanted.wall_ms.is_some_and(expired) {
-            taken.overdue = true;
-            return Some(taken);
-        }
-        let key = row_key.get(key_at..)?;
-        let position = if positions.is_empty() { key } else { positions.get(place)? };
-        if !taken.add(&mut room, wanted.form, position, key, row)? {
-            return Some(taken);
-        }
-        taken.end = place + 1;
-    }
-    Some(taken)
+/// The first key after all keys with this prefix; empty if there is none.
+pub fn after_prefix(prefix: &[u8]) -> Vec<u8> {
+    let Some(last) = prefix.iter().rposition(|byte| *byte != 0xff) else { return Vec::new() };
+    [&prefix[..last], &[prefix[last] + 1]].concat()
 }
 
 /// Write a `kvdb.gateway.KeyValue`. `omitted`: the size of a value that is left out.
@@ -165,52 +125,5 @@ pub fn put_key_value(
     }
     if let Some(size) = omitted {
         put_optional(out, key_value::VALUE_BYTES, size as u64);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn row(expire_ms: u64, value: &[u8]) -> Vec<u8> {
-        Head { version: 300, create_ms: 1, update_ms: 2, expire_ms }.row(value)
-    }
-
-    const WANTED: Wanted = Wanted { group_ms: 50, wall_ms: None, form: Form::Rows };
-
-    fn taken(wanted: Wanted, owned: &[bool], room: Capacity) -> Taken {
-        let rows = [row(0, b"a"), row(50, b"b"), row(60, b"c"), row(0, &[b'd'; 100])];
-        take(rows.iter().map(|row| (&b"dkey"[..], &row[..])), 1, owned, &[], wanted, room).unwrap()
-    }
-
-    fn room(rows: usize, bytes: Option<usize>) -> Capacity {
-        Capacity { rows, bytes, is_empty: true }
-    }
-
-    #[test]
-    fn live_rows_are_taken_up_to_the_limit() {
-        let all = taken(WANTED, &[], room(9, Some(1000)));
-        assert_eq!((all.end, all.count), (4, 3));
-        assert!(all
-            .block
-            .starts_with(b"\x12\x03key\x1a\x0f\x0a\x03key\x12\x01a\x18\xac\x02\x20\x01\x28\x02"));
-        assert_eq!(all.bytes, 52 + 52 + 151);
-        assert_eq!(taken(WANTED, &[], room(2, Some(1000))).end, 3);
-        assert_eq!(taken(WANTED, &[], room(9, Some(110))).end, 3);
-        assert_eq!(taken(WANTED, &[], room(9, None)).end, 2);
-        assert_eq!(taken(WANTED, &[false, true, true, false], room(9, Some(1000))).count, 1);
-    }
-
-    #[test]
-    fn row_expired_only_by_wall_clock_ends_the_chunk() {
-        let late = taken(Wanted { wall_ms: Some(60), ..WANTED }, &[], room(9, Some(1000)));
-        assert!(late.overdue);
-        assert_eq!(late.count, 1);
-    }
-
-    #[test]
-    fn counted_rows_take_no_bytes() {
-        let counted = taken(Wanted { form: Form::Count, ..WANTED }, &[], room(9, Some(1)));
-        assert_eq!((counted.count, counted.bytes, counted.block.len()), (3, 0, 0));
     }
 }

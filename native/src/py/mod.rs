@@ -17,6 +17,7 @@ mod lanes;
 mod link;
 mod node_scan;
 mod owned_keys;
+mod page;
 mod parts;
 mod polled;
 mod proposals;
@@ -129,7 +130,6 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(snappy::snappy_pack, module)?)?;
     module.add_function(wrap_pyfunction!(snappy::snappy_unpack, module)?)?;
     module.add_function(wrap_pyfunction!(rounds::pack_round, module)?)?;
-    module.add_function(wrap_pyfunction!(scan::take_rows, module)?)?;
     module.add_function(wrap_pyfunction!(scan::read_rows, module)?)?;
     module.add_function(wrap_pyfunction!(scan::armada_rows, module)?)?;
     module.add_function(wrap_pyfunction!(changes::encode_changes, module)?)?;
@@ -146,6 +146,8 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<row_streams::RowStream>()?;
     module.add_class::<scan_tally::ScanTally>()?;
     module.add_class::<node_scan::NodeScan>()?;
+    module.add_class::<page::Page>()?;
+    module.add("PageRefused", module.py().get_type::<page::PageRefused>())?;
     module.add_class::<scan_reader::ScanReader>()?;
     module.add_class::<block_counts::BlockCounts>()?;
     module.add_class::<Peer>()?;

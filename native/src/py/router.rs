@@ -12,6 +12,7 @@ use crate::fast_path::quota::Meter;
 use crate::fast_path::request::{Kind, Limits};
 use crate::fast_path::router::{Arrival, Bounds, Done};
 use crate::fast_path::routes::{Indexes, Route, Table};
+use crate::fast_path::scan_request::PageLimits;
 use crate::rpc::codec::PREFIX_BYTES;
 use crate::rpc::router_driver::RouterDriver;
 use bytes::Bytes;
@@ -205,8 +206,7 @@ impl FastPathRouter {
 
     fn limit_pages(&self, rows_max: u64, page_bytes_max: u64, bytes_max: u64) {
         let pages = &mut self.driver.lock().pages;
-        pages.rows_max = rows_max;
-        pages.page_bytes_max = page_bytes_max;
+        pages.limits = PageLimits { rows_max, bytes_max: page_bytes_max };
         pages.bytes_max = bytes_max;
     }
 

@@ -4,8 +4,8 @@
 //! Invariant: when an iterator ends, its status is checked. So a corrupt block is an error, and never the end.
 
 use super::scan_tally::ScanTally;
-use crate::fast_path::query::after_prefix;
 use crate::kv::block_counts::Span;
+use crate::kv::scan::after_prefix;
 use pyo3::exceptions::PyException;
 use pyo3::intern;
 use pyo3::prelude::*;

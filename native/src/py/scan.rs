@@ -1,41 +1,11 @@
-//! `take_rows`: the rows that fit into a chunk of a scan. `armada_rows`: the rows that fit into a response to Armada's
-//! clients. `read_rows`: the inner loop of an ascending scan.
+//! `armada_rows`: the rows that fit into a response to Armada's clients. `read_rows`: the inner loop of an ascending
+//! scan.
 
-use super::scan_reader::unknown_format;
 use crate::kv::armada::{pack, Chunk};
-use crate::kv::scan::{take, Capacity, Form, Wanted};
 use pyo3::exceptions::PyValueError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
-
-/// The fields of `kv::scan::Taken`.
-type Taken<'py> = (Bound<'py, PyBytes>, usize, usize, usize, bool);
-
-#[pyfunction]
-#[allow(clippy::too_many_arguments)]
-pub fn take_rows<'py>(
-    py: Python<'py>,
-    rows: Vec<(Bound<'py, PyBytes>, Bound<'py, PyBytes>)>,
-    key_at: usize,
-    owned: Vec<bool>,
-    group_ms: u64,
-    wall_ms: Option<u64>,
-    rows_left: usize,
-    bytes_left: Option<usize>,
-    is_empty: bool,
-    keys_only: bool,
-    count_only: bool,
-    positions_only: bool,
-    positions: Vec<Bound<'py, PyBytes>>,
-) -> PyResult<Taken<'py>> {
-    let positions: Vec<&[u8]> = positions.iter().map(|position| position.as_bytes()).collect();
-    let wanted = Wanted { group_ms, wall_ms, form: Form::of(keys_only, count_only, positions_only) };
-    let room = Capacity { rows: rows_left, bytes: bytes_left, is_empty };
-    let slices = rows.iter().map(|(key, row)| (key.as_bytes(), row.as_bytes()));
-    let taken = take(slices, key_at, &owned, &positions, wanted, room).ok_or_else(unknown_format)?;
-    Ok((PyBytes::new(py, &taken.block), taken.count, taken.bytes, taken.end, taken.overdue))
-}
 
 #[pyfunction]
 pub fn read_rows(

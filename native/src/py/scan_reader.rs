@@ -1,5 +1,5 @@
 //! `ScanReader`: one chunk of a scan, a query or a count, over one or more shards, in bounded steps.
-//! `tests/harness/storage/python_reader.py` defines the result for one shard.
+//! `tests/harness/storage/python_reader.py` is a model of it.
 //!
 //! The rows of several shards are merged by position. They are counted one shard after the other, so the `rest` of such
 //! a count only shows that it is incomplete.
@@ -133,6 +133,26 @@ impl Step {
     }
 }
 
+/// What a reader needs to know a row. A count by blocks is in `Keys`, and begins with the counters of its shards.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// In the order of keys: the streams have the rows.
+    Rows,
+    /// In the order of an index: the rows of its entries are looked up in batches.
+    Entries,
+    /// `SpecialKeys` say all that the rows would.
+    Keys,
+}
+
+#[derive(PartialEq, Eq)]
+enum State {
+    Reading,
+    /// With the bound at which the rest begins; empty if there is none.
+    Ended(Vec<u8>),
+    /// A row of this shard has expired by the clock alone.
+    Overdue(usize),
+}
+
 #[pyclass(module = "flotta_native")]
 pub struct ScanReader {
     shards: Vec<Shard>,
@@ -148,8 +168,8 @@ pub struct ScanReader {
     head_parts: usize,
     reverse: bool,
     form: Form,
-    /// False: `SpecialKeys` say all that the rows would.
-    reads_rows: bool,
+    mode: Mode,
+    state: State,
     /// The next key of some shards, sorted so that the next of all is the last.
     queue: Vec<StreamKey>,
     /// The other shards that may have keys. They are read from the last to the first.
@@ -160,14 +180,6 @@ pub struct ScanReader {
     taken: Taken,
     skipped: usize,
     last_passed: Option<StreamKey>,
-    #[pyo3(get)]
-    rest: Vec<u8>,
-    #[pyo3(get)]
-    ended: bool,
-    #[pyo3(get)]
-    overdue_shard: Option<usize>,
-    #[pyo3(get)]
-    checks_locks: bool,
 }
 
 #[pymethods]
@@ -230,25 +242,51 @@ impl ScanReader {
         let views: Vec<ShardView<'_>> = chunk.getattr(intern!(py, "views"))?.extract()?;
         let [rows, bytes, keys] = [rows_max, bytes_max, keys_max].map(|max| max.div_ceil(divisor));
         let mut step = Step { done: Work::default(), max: Work { rows, bytes, keys } };
-        while !self.ended && !step.is_over() {
+        while !self.ended() && !step.is_over() {
             self.count_blocks(chunk, &views, &mut step)?;
+            if self.ended() {
+                break;
+            }
             let mut batch = self.take_batch(py, &mut step)?;
             self.shards.iter().for_each(|shard| shard.rows.pause(py));
-            if self.encoder.is_some() && self.reads_rows {
+            if self.mode == Mode::Entries {
                 self.read_rows(py, &views, &mut batch, &mut step)?;
             }
             self.add_batch(py, &views, batch)?;
-            self.ended |= self.queue.is_empty() && self.to_read.is_empty();
+            if !self.ended() && self.queue.is_empty() && self.to_read.is_empty() {
+                self.end(State::Ended(Vec::new()));
+            }
         }
         Ok(step.share() / divisor as f64)
     }
 
     fn stop(&mut self, py: Python<'_>) {
         self.shards.iter_mut().flat_map(|shard| &mut shard.counter).for_each(|counter| counter.end_early());
-        if let Some(last) = self.last_passed.as_ref().filter(|_| !self.ended) {
-            self.rest = [last.position(py), if self.reverse { &[] } else { &[0] }].concat();
-            self.ended = true;
+        if let Some(last) = self.last_passed.as_ref().filter(|_| !self.ended()) {
+            self.end(State::Ended([last.position(py), if self.reverse { &[] } else { &[0] }].concat()));
         }
+    }
+
+    #[getter]
+    fn ended(&self) -> bool {
+        self.state != State::Reading
+    }
+
+    #[getter]
+    fn rest(&self) -> &[u8] {
+        let State::Ended(rest) = &self.state else { return &[] };
+        rest
+    }
+
+    #[getter]
+    fn overdue_shard(&self) -> Option<usize> {
+        let State::Overdue(place) = self.state else { return None };
+        Some(place)
+    }
+
+    #[getter]
+    fn checks_locks(&self) -> bool {
+        self.shards.iter().any(|shard| shard.checks_locks)
     }
 
     fn locked_entries(&self, place: usize) -> Vec<Vec<u8>> {
@@ -257,9 +295,9 @@ impl ScanReader {
 
     #[pyo3(signature = (*, as_frame=false))]
     fn serialised<'py>(&self, py: Python<'py>, as_frame: bool) -> PyResult<Bytes<'py>> {
-        let mut part = Vec::with_capacity(self.rest.len() + self.part_tail.len() + 16);
+        let mut part = Vec::with_capacity(self.rest().len() + self.part_tail.len() + 16);
         put_number(&mut part, scan_part::COUNT, self.taken.count as u64);
-        put_bytes(&mut part, scan_part::REST, &self.rest);
+        put_bytes(&mut part, scan_part::REST, self.rest());
         part.extend_from_slice(&self.part_tail);
         let part_bytes = self.taken.block.len() + part.len();
         let mut frame_head = Vec::new();
@@ -293,14 +331,17 @@ impl ScanReader {
         if !source.fits(scan) || views.len() != scan.shards.len() {
             return Err(PyValueError::new_err("the views, streams or special keys do not fit the request"));
         }
-        let reads_rows = matches!(source, Source::LiveRows | Source::Rows(_));
+        let mode = match source {
+            Source::LiveRows | Source::Rows(_) if index.is_some() => Mode::Entries,
+            Source::LiveRows | Source::Rows(_) => Mode::Rows,
+            Source::Keys(..) | Source::Blocks { .. } => Mode::Keys,
+        };
         let shards = source.open(scan, views, index.as_ref().map(|index| index.encoder.get()))?;
         let (reply_head, mut part_tail) = describe_states(scan, views, guarantee)?;
         let has_invalid_rows = index.as_ref().is_some_and(|index| index.has_invalid_rows);
         put_number(&mut part_tail, scan_part::HAS_INVALID_ROWS, has_invalid_rows.into());
         Ok(ScanReader {
             to_read: (0..shards.len()).rev().collect(),
-            checks_locks: shards.iter().any(|shard| shard.checks_locks),
             shards,
             part_tail,
             reply_head,
@@ -310,7 +351,8 @@ impl ScanReader {
             head_parts: scan.head_parts,
             reverse: scan.reverse,
             form: scan.form,
-            reads_rows,
+            mode,
+            state: State::Reading,
             queue: Vec::new(),
             room: Capacity {
                 rows: scan.rows_max,
@@ -321,10 +363,12 @@ impl ScanReader {
             taken: Taken::default(),
             skipped: 0,
             last_passed: None,
-            rest: Vec::new(),
-            ended: false,
-            overdue_shard: None,
         })
+    }
+
+    fn end(&mut self, state: State) {
+        assert!(!self.ended(), "a chunk ends once");
+        self.state = state;
     }
 
     /// The next key of one shard. `wanted`: about how many will follow.
@@ -381,18 +425,18 @@ impl ScanReader {
 
     /// Takes one key more than fit, which shows where the rest begins. In the order of the keys, they have their rows.
     fn take_batch(&mut self, py: Python<'_>, step: &mut Step) -> PyResult<Vec<StreamKey>> {
-        let step_left = if self.reads_rows { step.max.rows - step.done.rows } else { step.keys_left() };
+        let step_left =
+            if self.mode == Mode::Keys { step.keys_left() } else { step.max.rows - step.done.rows };
         let wanted = (self.room.rows + 1).max(self.skipped).min(step_left);
-        let has_entries = self.encoder.is_some();
-        let count = if has_entries && self.reads_rows { wanted.min(READ_AT_ONCE) } else { wanted };
+        let count = if self.mode == Mode::Entries { wanted.min(READ_AT_ONCE) } else { wanted };
         let mut batch = Vec::new();
         let mut shown = 0;
         while shown < count {
             let Some(mut item) = self.next_key(py, wanted - shown, step)? else { break };
             shown += usize::from(item.key_at.is_some());
-            let needs_row = self.reads_rows && item.key_at.is_some();
+            let needs_row = self.mode != Mode::Keys && item.key_at.is_some();
             step.done.rows += usize::from(needs_row);
-            if needs_row && !has_entries {
+            if needs_row && self.mode == Mode::Rows {
                 let row = self.shards[item.shard].rows.value(item.stored.bind(py))?;
                 step.done.bytes += row.as_bytes().len();
                 item.row = Some(row.unbind());
@@ -439,7 +483,7 @@ impl ScanReader {
         let mut buffer = Vec::new();
         for item in batch {
             self.add(&views[item.shard], &item, &mut buffer)?;
-            if self.ended {
+            if self.ended() {
                 break;
             }
             self.last_passed = Some(StreamKey { row: None, ..item });
@@ -457,11 +501,11 @@ impl ScanReader {
             shard.locked.push(item.without_space(py).to_vec());
         }
         // An entry outlives a row that was replaced while it was corrupt.
-        let is_stale = self.encoder.as_ref().filter(|_| self.reads_rows).is_some_and(|encoder| {
+        let is_stale = self.encoder.as_ref().filter(|_| self.mode == Mode::Entries).is_some_and(|encoder| {
             let position = &item.without_space(py)[encoder.get().prefix().len()..];
             item.row.is_none() || !encoder.get().has_position(buffer, key, row, position)
         });
-        let expire_ms = if self.reads_rows && !is_stale {
+        let expire_ms = if self.mode != Mode::Keys && !is_stale {
             Head::of(row).ok_or_else(unknown_format)?.expire_ms
         } else {
             shard.special.expired_ms.get(key).copied().unwrap_or(0)
@@ -471,14 +515,12 @@ impl ScanReader {
             return Ok(());
         }
         if expire_ms != 0 && expire_ms <= shard.wall_ms(view)? {
-            self.overdue_shard = Some(item.shard);
-            self.ended = true;
+            self.end(State::Overdue(item.shard));
             return Ok(());
         }
         let position = item.position(py);
         if !self.taken.add(&mut self.room, self.form, position, key, row).ok_or_else(unknown_format)? {
-            self.rest = [position, if self.reverse { &[0] } else { &[] }].concat();
-            self.ended = true;
+            self.end(State::Ended([position, if self.reverse { &[0] } else { &[] }].concat()));
         }
         Ok(())
     }
@@ -538,6 +580,6 @@ fn describe_states(
     Ok((head, part))
 }
 
-pub fn unknown_format() -> PyErr {
+fn unknown_format() -> PyErr {
     PyValueError::new_err("a stored row has another format")
 }

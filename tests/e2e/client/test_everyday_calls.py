@@ -28,10 +28,10 @@ from flotta import (
 from flotta._sync.commits import transactions
 from flotta._sync.scheduling.permit_queues import Permit, PermitQueue
 from flotta.bulk.undo_writes import UndoWriter
-from flotta_gateway.faces.flotta import scans
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from tests.harness.cluster.dev_process import dev
+from tests.harness.gateway.page_tokens import token_of
 
 NAMES = (f"table-{number}" for number in itertools.count())
 
@@ -139,9 +139,9 @@ def test_text_tokens_resume_a_scan(client, name):
 @pytest.mark.parametrize(("bound", "reverse"), [(b"of:a", False), (b"of:z", True)])
 def test_edited_token_returns_no_rows_outside_the_prefix(client, bound, reverse):
     client.put_many({"of:ann": "1", "of:bob": "2", "of:cy": "3"})
-    checksum = scans._checksum(scans._identity(ScanRequest(prefix=b"of:bob", reverse=reverse)), bound)
+    token = token_of(ScanRequest(prefix=b"of:bob", reverse=reverse), bound)
     with pytest.raises(InvalidArgumentError, match="token leads outside the range"):
-        list(client.scan("of:bob", reverse=reverse, token=scans._TOKEN_VERSION + checksum + bound))
+        list(client.scan("of:bob", reverse=reverse, token=token))
 
 
 def test_updates_in_a_transaction_keep_unknown_fields_and_ttl(client, address, name):

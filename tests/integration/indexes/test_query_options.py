@@ -11,7 +11,8 @@ import flotta
 import pytest
 from flotta import AnyOf, InvalidArgumentError
 from flotta._core.paging import offsets
-from flotta_gateway.core import scans
+from flotta_gateway.core.scans import PagePlan
+from flotta_gateway.scans import scanner
 from flotta_native import ScanReader
 from flotta_storage.scans import chunks
 
@@ -112,10 +113,36 @@ def test_any_of_tags_asks_only_their_shards(table):
 
 
 def test_offset_and_count_span_pages(table, monkeypatch):
-    monkeypatch.setattr(scans, "COUNT_ROWS", 9)
-    monkeypatch.setattr(scans, "SKIP_ROWS", 4)
+    piece = PagePlan.piece
+
+    def short_piece(plan, shards):
+        scan = piece(plan, shards)
+        if scan.count_only and scan.rows_max > 9:
+            scan.remembered_rows_max += scan.rows_max - 9
+            scan.rows_max = 9
+        return scan
+
+    monkeypatch.setattr(PagePlan, "piece", short_piece)
+    monkeypatch.setattr(scanner, "SKIP_ROWS", 4)
     check(table, sorted(ARTICLES))
     check(table.index("tags"), by_time(lambda _, row: "a" in row.tags), "a")
+
+
+def test_query_of_a_replaced_index_reads_the_range_of_the_new_one(client):
+    client.create_table("replaced", shards=1)
+    table = client.table("replaced", Article)
+    table.put_many({"1": Article("Ann", [], 1), "2": Article("ann", [], 2)})
+    for field, value, expected in (
+        ("author", "Ann", [b"1"]),
+        (flotta.IndexField("author", ignore_case=True), "Ann", [b"1", b"2"]),
+        ("time", 2, [b"2"]),
+    ):
+        index = table.create_index("i", [field])
+        for _ in range(3):  # the first has the range of the earlier index, or none
+            assert [entry.key for entry in index.scan(value)] == expected
+        with pytest.raises(InvalidArgumentError, match="must be"):
+            index.count(True)
+        table.drop_index("i")
 
 
 def test_default_table_takes_offset_and_count_limit(client):

@@ -10,9 +10,7 @@ import pytest
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.errors import RateLimited
 from flotta_cluster.hashing import shard_index
-from flotta_gateway.core.scans import missing_residues, page_of
-from flotta_gateway.faces.flotta.scans import plan_of
-from flotta_gateway.settings import GatewaySettings
+from flotta_gateway.core.scans import PagePlan, missing_residues
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.storage_pb2 import Operation, Reply, ScanPart
 from flotta_proto.kvdb import gateway_pb2 as gw
@@ -21,6 +19,7 @@ from google.protobuf.message import DecodeError
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.harness.gateway.page_tokens import token_of
 from tests.harness.refusals import code_and_reason
 from tests.harness.refusals import refusal_transcript as refusal_transcript
 from tests.unit.gateway.scan_world import ScanWorld
@@ -121,12 +120,12 @@ def test_key_classes_are_complete_or_gaps_are_reported(found: list[tuple[int, in
 
 def test_row_at_the_frontier_belongs_to_the_next_page() -> None:
     """A piece that stopped behind `a` says that its rest begins at the key after it, which may be another shard's."""
-    plan = plan_of(ScanRequest(), GatewaySettings(internal_token="t"))
+    plan = PagePlan(ScanRequest(), 10, 1_000)
     parts = {
         (0, 2): ScanPart(keys=[b"a"], entries=[b""], rest=b"a\x00"),
         (1, 2): ScanPart(keys=[b"a\x00", b"b"], entries=[b"", b""]),
     }
-    page = page_of(plan, parts)
+    page = plan.merge(parts.values())
     assert (page.rows, page.rest) == ([(b"a", b"")], b"a\x00")
 
 
@@ -175,7 +174,13 @@ async def test_oversized_row_is_returned_alone_and_bounded() -> None:
         ({"prefix": b"k" * 1_025}, "prefix is 1025 bytes long; the limit is 1024"),
         ({"start": b"k" * 2_000}, "start is 2000 bytes"),
         ({"end": b"k" * 2_000}, "end is 2000 bytes"),
-        ({"keys_only": True, "count_only": True}, "mutually exclusive"),
+        ({"seek": b"k" * 1_026}, "seek, the position of a cursor, is 1026 bytes long; the limit is 1025"),
+        ({"keys_only": True, "count_only": True}, "keys_only and count_only are mutually exclusive"),
+        ({"skip": 1}, "count_limit and skip need count_only"),
+        ({"count_limit": 1}, "count_limit and skip need count_only"),
+        ({"count_only": True, "count_limit": 1, "skip": 1}, "count_limit and skip are mutually exclusive"),
+        ({"start": b"b", "page_token": token_of(ScanRequest(start=b"b"), b"a")}, "leads outside the range"),
+        ({"page_token": token_of(ScanRequest(), b"k" * 1_026)}, "page_token is corrupt"),
         ({"options": gw.ReadOptions(consistency=9)}, "options.consistency has the unknown value 9"),  # type: ignore[arg-type]
         ({"options": gw.ReadOptions(session_revision=3)}, "options.session_revision"),
         ({"ctx": gw.RequestContext(tenant_id="t" * 300)}, "ctx.tenant_id"),
@@ -202,6 +207,26 @@ async def test_page_tokens_are_scan_specific_and_detect_corruption() -> None:
         assert (await world.page(prefix=b"user:", page_token=corrupt)).status.code == Status.INVALID_ARGUMENT
     page = await world.page(prefix=b"user:", page_token=token, limit=3, keys_only=True)
     assert page.status.code == Status.OK, "how much is asked for may change from page to page"
+
+
+@pytest.mark.parametrize(
+    ("table", "token"),
+    [("default", "01830797b5757365723a30303032"), ("t10001", "02efb4265906743130303031757365723a30303032")],
+)
+async def test_token_of_an_earlier_release_is_valid_only_for_its_table(table: str, token: str) -> None:
+    fields: dict[str, Any] = {"prefix": b"user:", "limit": 2}
+    world = ScanWorld(MANY, 1, table=table)
+    assert (await world.page(**fields)).next_page_token.hex() == token
+    page = await world.page(page_token=bytes.fromhex(token), **fields)
+    assert [entry.key for entry in page.entries] == [b"user:0002", b"user:0003"]
+    page = await ScanWorld(MANY, 1, table="t10002").page(page_token=bytes.fromhex(token), **fields)
+    assert page.status.code == Status.INVALID_ARGUMENT and "another table" in page.status.message
+
+
+async def test_fields_of_a_later_release_are_ignored() -> None:
+    fixed_field = b"\xad\x06\x00\x00\x00\x00"
+    plan = PagePlan(ScanRequest.FromString(ScanRequest(limit=3).SerializeToString() + fixed_field * 2), 10, 1_000)
+    assert plan.piece(1).rows_max == 3
 
 
 async def test_weak_scans_go_to_any_replica_and_others_to_the_leader() -> None:

@@ -94,6 +94,22 @@ def ranges_of(index: IndexDefinition, query: QueryRequest) -> QueryRanges:
     return QueryRanges({b"": only.tag}, only.start or NULL, only.end)
 
 
+def set_range(query: QueryRequest, index: IndexDefinition, definition: bytes) -> QueryRanges:
+    """Like `ranges_of`, and also sets the query's `range`. `definition` is the serialised index."""
+    query.ClearField("range")
+    ranges = ranges_of(index, query)
+    heads, start, end = ranges
+    target = query.range
+    target.index_definition = definition
+    target.start = start if heads else NULL  # an `any_of` without values matches nothing
+    target.end = end if heads else NULL
+    if query.any_of:
+        target.heads.extend(heads)
+    if all(heads.values()):
+        target.tags.extend(sorted(set(heads.values())))
+    return ranges
+
+
 def range_of(index: IndexDefinition, query: QueryRequest) -> IndexRange:
     """Like `ranges_of`, for a query without `any_of`."""
     (only,) = ranges_of(index, query).ranges()

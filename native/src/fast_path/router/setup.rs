@@ -3,9 +3,9 @@
 use super::super::counts::{Counts, Times};
 use super::super::links::Links;
 use super::super::overdue::Overdue;
-use super::super::page::Pages;
 use super::super::rates::Rates;
 use super::super::request::Method;
+use super::super::routed_page::Pages;
 use super::super::routes::Table;
 use super::{Bounds, Router};
 use crate::fast_path::commit_attempt::Home;

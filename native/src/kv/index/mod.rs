@@ -8,11 +8,9 @@ mod current_extraction;
 mod iso_times;
 mod json;
 mod numbers;
-mod query_parts;
 mod times;
 
 pub use current_extraction::{CurrentEncoder, MISFIT, QUEUE_PREFIX};
-pub use query_parts::{decode_text, is_part, stored_part};
 
 use super::stored::{Head, ROW_HEAD};
 use crate::hash::tag;

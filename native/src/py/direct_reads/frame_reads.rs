@@ -47,7 +47,7 @@ struct OpenScan<'a, 'py> {
     scan: &'a Scan<'a>,
     request: Bound<'py, NodeScan>,
     lanes: Vec<ReadLane<'py>>,
-    /// The `NativeChunk` that is to be closed, once there is one.
+    /// The `Chunk` that is to be closed, once there is one.
     chunk: Option<Bound<'py, PyAny>>,
 }
 
@@ -247,7 +247,7 @@ impl<'py> FrameReads<'_, 'py> {
 }
 
 impl<'py> OpenScan<'_, 'py> {
-    /// The scan's `NativeChunk`. If that is new, it continues with `begun`, or has a reader of its own.
+    /// The scan's `Chunk`. If that is new, it continues with `begun`, or has a reader of its own.
     fn open_chunk(
         &mut self,
         scanner: &Bound<'py, PyAny>,

@@ -1,6 +1,6 @@
 //! The first phase of a count: each shard counts by block, and corrects the result by its expired and locked keys.
 
-use super::{ScanReader, Step};
+use super::{ScanReader, State, Step};
 use crate::kv::block_counts::Span;
 use crate::kv::stored::data_key;
 use crate::py::owned_keys::user_key_of;
@@ -23,7 +23,7 @@ impl ScanReader {
         step: &mut Step,
     ) -> PyResult<()> {
         let py = chunk.py();
-        while let Some(&place) = self.to_read.last().filter(|_| !step.is_over() && !self.ended) {
+        while let Some(&place) = self.to_read.last().filter(|_| !step.is_over() && !self.ended()) {
             let shard = &mut self.shards[place];
             let Some(counter) = &mut shard.counter else { break };
             let open = |span: &Span| {
@@ -97,10 +97,7 @@ impl ScanReader {
             Some(expire_ms) if *expire_ms <= shard.group_ms => {
                 counter.count = counter.count.saturating_sub(entries.len());
             }
-            Some(_) if !entries.is_empty() => {
-                self.overdue_shard = Some(place);
-                self.ended = true;
-            }
+            Some(_) if !entries.is_empty() => self.state = State::Overdue(place),
             _ => {}
         }
         if shard.special.locked.contains(key) {

@@ -1,10 +1,9 @@
 //! The first step of a scan that begins when it arrives. A page or a count of one range, in shards without locks, needs
-//! no `NativeChunk` of Python for it. `scans/chunks.py` defines how its reader is set up.
+//! no `Chunk` of Python for it.
 
-use super::{ScanReader, Source, SpecialKeys, FIRST_VALID, POSITIONS_END};
+use super::{ScanReader, Source, SpecialKeys, State, FIRST_VALID, POSITIONS_END};
 use crate::fast_path::demand::Demand;
-use crate::fast_path::query::after_prefix;
-use crate::kv::scan::Form;
+use crate::kv::scan::{after_prefix, Form};
 use crate::kv::stored::DATA;
 use crate::py::node_scan::NodeScan;
 use crate::py::read_lane::ReadLane;
@@ -23,7 +22,7 @@ pub struct StepLimits {
     pub block_keys: usize,
 }
 
-/// What a reader needs of a `NativeChunk`, on live views.
+/// What a reader needs of a `Chunk`, on live views.
 #[pyclass(frozen, module = "flotta_native")]
 struct LiveChunk {
     #[pyo3(get)]
@@ -106,7 +105,7 @@ impl<'py> NewReader<'py> {
         Ok(NewReader { reader, chunk: chunk.clone() })
     }
 
-    /// `None`: the scan needs a `NativeChunk`, which may also refuse it.
+    /// `None`: the scan needs a `Chunk`, which may also refuse it.
     pub fn of_lanes(
         request: &Bound<'py, NodeScan>,
         lanes: &[ReadLane<'py>],
@@ -149,11 +148,10 @@ impl<'py> NewReader<'py> {
     }
 
     pub fn progress(&self) -> Progress {
-        let reader = self.reader.borrow();
-        match reader.overdue_shard {
-            Some(_) => Progress::Overdue,
-            None if reader.ended => Progress::Ended,
-            None => Progress::Unfinished,
+        match self.reader.borrow().state {
+            State::Reading => Progress::Unfinished,
+            State::Ended(_) => Progress::Ended,
+            State::Overdue(_) => Progress::Overdue,
         }
     }
 

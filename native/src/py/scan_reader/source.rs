@@ -2,8 +2,7 @@
 
 use super::{Shard, SpecialKeys, FIRST_VALID, POSITIONS_END};
 use crate::fast_path::node_scan::NodeScan;
-use crate::fast_path::query::after_prefix;
-use crate::kv::scan::Form;
+use crate::kv::scan::{after_prefix, Form};
 use crate::kv::stored::DATA;
 use crate::py::block_counter::BlockCounter;
 use crate::py::index::IndexEncoder;

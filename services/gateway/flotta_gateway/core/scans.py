@@ -1,31 +1,52 @@
-"""How a page of a scan is made from the answers of all shards.
+"""The plan of a page of a scan, and the keys that its shards cover. Pure.
 
-Keys are distributed over the shards by their hashes, so each shard is asked for its next rows. Each answer says up to
-which key the shard has looked. The first of these keys, in the order of the scan, is the *frontier*: before it no row
-is missing, so the page shows the rows up to there. The next page begins at a key, so it does not matter if shards move,
-split or merge meanwhile.
+The native page (`native/src/fast_path/page.rs`) has the rules of limits, tokens and merging. This module gives it
+Python's types, and words its refusals.
 
-Invariants: successive pages return, once and in order, each key of the range that exists throughout; each page returns
-rows, makes progress, or is the last; answers whose keys overlap or leave a gap are never combined.
+Invariant: `missing_residues` reports answers whose keys overlap or leave a gap, so that they are never merged.
 """
 
 from __future__ import annotations
 
-import math
-from bisect import bisect_left
-from collections.abc import Collection, Mapping
-from dataclasses import KW_ONLY, dataclass, replace
-from typing import Final
+from collections.abc import Collection, Sequence
+from copy import copy
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Final, Self
 
 from flotta_cluster.cluster_limits import SHARDS_MAX
-from flotta_cluster.requests.request_limits import POSITION_BYTES_MAX
+from flotta_cluster.error_info import ErrorInfo, ErrorReason
+from flotta_cluster.errors import InvalidArgument
+from flotta_native import Page, PageRefused
+from flotta_proto.flotta.indexes_pb2 import QueryRange
+from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
 
+ROWS_DEFAULT: Final = 1_000
+PAGE_BYTES_DEFAULT: Final = 1 << 20
 COUNT_ROWS: Final = 1 << 16  # most rows whose keys a node reads for one request; remembered counts are not limited
 ALL_ROWS: Final = 1 << 62  # more than any table has
 SHARE_BYTES_MIN: Final = 64 << 10
-SKIP_ROWS: Final = 1 << 14  # about the most positions that the gateway merges for one page
-SKIP_BYTES: Final = 1 << 20
+SHARD_HEADROOM: Final = 4  # times its share of a page's bytes; the rows of one shard vary more than those of a node
+
+_REFUSALS: Final = {
+    "Malformed": "the scan is malformed",
+    "AboveLimit": "{field} is {size}; the limit is {limit}, and more pages follow",
+    "BoundsInQuery": "scan must have no prefix, start or end: use those of the query",
+    "StartAfterEnd": "start comes after end; the smaller key must come first, even in a reverse scan",
+    "KeysOfCount": "keys_only and count_only are mutually exclusive",
+    "NeedsCountOnly": "count_limit and skip need count_only",
+    "SkipWithCountLimit": "count_limit and skip are mutually exclusive",
+    "CorruptToken": (
+        "page_token is corrupt or from another scan: send it with the prefix, start, end and reverse of the request "
+        "that returned it, or start over without it"
+    ),
+    "TokenOfOtherQuery": "page_token is corrupt or from another index or query: start over without it",
+    "TokenOfOtherTable": (
+        "page_token belongs to another table, or to an earlier one with this name: start over without it"
+    ),
+    "TokenOutsideRange": "page_token leads outside the range of this scan: start over without it",
+}
 
 Residue = tuple[int, int]
 """(index, count): the keys whose hash is `index` modulo `count`."""
@@ -33,109 +54,86 @@ Row = tuple[bytes, bytes]
 """A key, and its serialised `KeyValue`."""
 
 
+class Missing(IntEnum):
+    """What the shards have to be asked for, before their answers make a useful page."""
+
+    NOTHING = 0
+    NEXT_ROW = 1  # it is larger than its shard's share, or lies behind many expired rows
+    RECOUNT = 2  # of the shards that have counted beyond `rest`
+
+
 @dataclass(frozen=True, slots=True)
+class ScanPage:
+    """One page of a scan. `parts` are the answers of the shards that were read."""
+
+    parts: Collection[ScanPart] = ()
+    rows: Sequence[Row] = ()
+    count: int = 0
+    rest: bytes = b""  # where the next page begins, or in reverse ends; empty after the last page
+    missing: Missing = Missing.NOTHING
+    has_waited: bool = False  # for a shard
+
+
 class PagePlan:
-    """The request for one page: keys in [start, end), without an end if `end` is empty."""
+    """A checked request for one page, of at most `rows_max` rows and `bytes_max` bytes. `bounds` replaces its range.
+    With `index_id`, that is one of positions in this index. Raises InvalidArgument."""
 
-    start: bytes
-    end: bytes
-    _: KW_ONLY
-    rows: int
-    page_bytes: int
-    reverse: bool = False
-    keys_only: bool = False
-    count_only: bool = False
-    tag: bytes | None = None  # set for a range of an index: the tag of all its rows, or empty if they differ
-    heads: Mapping[bytes, bytes] | None = None  # as in `QueryRanges`, for several ranges; the bounds are tails then
-    count_limit: int = 0  # this and the next are as in a `ScanRequest`
-    skip: int = 0
+    def __init__(
+        self, request: ScanRequest, rows_max: int, bytes_max: int, bounds: QueryRange | None = None, index_id: int = 0
+    ) -> None:
+        self.request = request
+        self._limits = (rows_max, bytes_max)
+        self._bounds = bounds
+        self._index_id = index_id
+        request.DiscardUnknownFields()  # the native code reads only some wire types
+        serialised_bounds = b"" if bounds is None else bounds.SerializeToString()
+        try:
+            self._page = Page(request.SerializeToString(), serialised_bounds, index_id, rows_max, bytes_max)
+        except PageRefused as refusal:
+            raise _invalid(*refusal.args) from None
+        self.kind = self._page.kind
+        self.tags = self._page.tags
+        self.is_empty = self._page.is_empty
 
-    @property
-    def is_extended(self) -> bool:
-        """Whether older storage nodes have to refuse it."""
-        return self.heads is not None or bool(self.count_limit or self.skip)
-
-    @property
-    def heads_bytes(self) -> int:
-        """In the request to each shard."""
-        return sum(map(len, self.heads or ()))
-
-    @property
-    def empty(self) -> bool:
-        return self.heads == {} or (bool(self.end) and self.start >= self.end)
+    @classmethod
+    def of_keys(
+        cls, start: bytes, end: bytes, *, rows: int, page_bytes: int, keys_only: bool = False, count_only: bool = False
+    ) -> Self:
+        """A plan for the keys in [start, end), without an end if `end` is empty."""
+        request = ScanRequest(
+            limit=rows, limit_bytes=page_bytes, keys_only=keys_only and not count_only, count_only=count_only
+        )
+        return cls(request, rows, page_bytes, QueryRange(start=min(start, end or start), end=end))
 
     def rest(self, bound: bytes) -> PagePlan:
         """The plan for what a scan that has come to `bound` still has to read."""
-        return replace(self, end=bound) if self.reverse else replace(self, start=bound)
-
-    def seek(self, bound: bytes) -> PagePlan:
-        """Like `rest`, for any bound: it never widens the range."""
-        if self.reverse:
-            return self.rest(min(bound, self.end or bound))
-        return self.rest(max(bound, self.start))
-
-    def before(self, bound: bytes) -> PagePlan:
-        """The plan for what a scan reads before it comes to `bound`."""
-        return replace(self, start=bound) if self.reverse else replace(self, end=bound)
-
-    def has_passed(self, bound: bytes, rest: bytes) -> bool:
-        """Whether a scan that has come to `rest` has come as far as `bound`."""
-        return rest <= bound if self.reverse else rest >= bound
+        request = copy(self.request)
+        request.seek = bound
+        return PagePlan(request, *self._limits, self._bounds, self._index_id)
 
     def piece(self, shards: int) -> ScanRange:
         """The range to request from each of `shards`. Together their rows most likely fill the page."""
-        if self.count_only:
-            return self.count_of(self.count_limit or ALL_ROWS)
-        bytes_max = min(self.page_bytes, max(4 * self.page_bytes // shards, SHARE_BYTES_MIN))
-        return self._range(share_of(self.rows, shards), bytes_max)
+        return ScanRange.FromString(self._page.request(1 / shards, SHARD_HEADROOM))
 
-    def next_row(self) -> ScanRange:
-        """The next row of one shard, however large it is."""
-        return self._range(1, 0)
+    def merge(self, parts: Collection[ScanPart]) -> ScanPage:
+        """The page from answers that cover each key once."""
+        rows, count, rest, missing = self._page.merge([part.SerializeToString() for part in parts])
+        return ScanPage(parts, rows, count, rest, Missing(missing))
 
-    def count_of(self, rows: int) -> ScanRange:
-        """A count of one shard that stops after at most so many rows, or once it has read `COUNT_ROWS` keys."""
-        scan = self._range(min(rows, COUNT_ROWS), 1)
-        scan.count_only = True
-        scan.remembered_rows_max = rows - scan.rows_max
-        return scan
-
-    def positions(self, shards: int) -> ScanRange:
-        """Like `piece`, for only the positions of the rows to skip."""
-        rows = share_of(min(self.skip, SKIP_ROWS), shards)
-        scan = self._range(rows, min(rows * POSITION_BYTES_MAX, max(SKIP_BYTES // shards, SHARE_BYTES_MIN)))
-        scan.keys_only = True
-        scan.positions_only = True
-        return scan
-
-    def _range(self, rows_max: int, bytes_max: int) -> ScanRange:
-        return ScanRange(
-            start=self.start,
-            end=self.end,
-            heads=list(self.heads or ()),
-            reverse=self.reverse,
-            keys_only=self.keys_only,
-            rows_max=rows_max,
-            bytes_max=bytes_max,
-            fails_if_stuck=True,
-        )
+    def response(self, page: ScanPage) -> ScanResponse:
+        """Raises InvalidArgument if the request's token is of another table than the page."""
+        try:
+            return ScanResponse.FromString(self._page.response([part.SerializeToString() for part in page.parts]))
+        except PageRefused as refusal:
+            raise _invalid(*refusal.args) from None
 
 
-def share_of(rows: int, shards: int) -> int:
-    """A shard has about its share of the hashed keys, and hardly ever three standard deviations more."""
-    share = rows / shards
-    return min(rows, math.ceil(share + 3 * math.sqrt(share) + 3))
-
-
-@dataclass(frozen=True, slots=True)
-class PageRows:
-    """The rows of one page of a scan, in order.
-
-    The next page begins at `rest`, or in reverse just below it. On the last page `rest` is empty.
-    """
-
-    rows: list[Row]
-    rest: bytes
+def _invalid(reason: str, field: str, size: int, limit: int) -> InvalidArgument:
+    if reason != "TooLong":
+        return InvalidArgument(_REFUSALS[reason].format(field=field, size=size, limit=limit))
+    subject = "seek, the position of a cursor," if field == "seek" else field
+    info = ErrorInfo(ErrorReason.TOO_LONG, field, size, limit)
+    return InvalidArgument(f"{subject} is {size} bytes long; the limit is {limit}", info)
 
 
 def missing_residues(residues: Collection[Residue]) -> list[Residue] | None:
@@ -157,49 +155,3 @@ def is_partition(residues: Collection[Residue]) -> bool:
     """Whether these shards have each key exactly once. Safe for input from clients."""
     are_valid = 0 < len(residues) <= SHARDS_MAX and all(index < count <= SHARDS_MAX for index, count in residues)
     return are_valid and missing_residues(residues) == []
-
-
-def frontier(plan: PagePlan, parts: Mapping[Residue, ScanPart]) -> tuple[bytes, Residue] | None:
-    """The key up to which all shards have looked, and the shard that stopped there; None if all are at the end."""
-    rests = [(part.rest, residue) for residue, part in parts.items() if part.rest]
-    if not rests:
-        return None
-    return max(rests) if plan.reverse else min(rests)
-
-
-def skip_positions(plan: PagePlan, parts: Mapping[Residue, ScanPart]) -> tuple[int, bytes]:
-    """Skips positions before the frontier. Returns their number, and the `rest` as in `PageRows`."""
-    least = frontier(plan, parts)
-    bound = least[0] if least is not None else b""
-    positions: list[bytes] = []
-    for part in parts.values():
-        positions += part.keys[:]
-    positions.sort()
-    if bound:
-        at = bisect_left(positions, bound)
-        positions = positions[at:] if plan.reverse else positions[:at]
-    if len(positions) <= plan.skip:
-        return len(positions), bound
-    rest = positions[-1 - plan.skip] + b"\x00" if plan.reverse else positions[plan.skip]
-    return plan.skip, rest
-
-
-def page_of(plan: PagePlan, parts: Mapping[Residue, ScanPart]) -> PageRows:
-    """The rows before the frontier, at most as many as the plan wants."""
-    least = frontier(plan, parts)
-    bound = least[0] if least is not None else b""
-    rows: list[Row] = []
-    for part in parts.values():
-        entries = part.entries[:]
-        rows += zip(part.keys[:], entries, strict=True)
-        if len(parts) == 1 and len(rows) <= plan.rows and sum(map(len, entries)) <= plan.page_bytes:
-            return PageRows(rows, bound)  # one shard's rows are in order already
-    if bound:
-        rows = [row for row in rows if (row[0] >= bound if plan.reverse else row[0] < bound)]
-    rows.sort(reverse=plan.reverse)
-    size = 0
-    for position, (key, entry) in enumerate(rows):
-        size += len(entry)
-        if position and (position >= plan.rows or size > plan.page_bytes):
-            return PageRows(rows[:position], key + b"\x00" if plan.reverse else key)
-    return PageRows(rows, bound)

@@ -8,7 +8,9 @@ from __future__ import annotations
 from typing import Final
 
 from flotta_cluster.errors import ServiceError
-from flotta_proto.flotta.storage_pb2 import SCAN_INDEX, Operation, ScanRange
+from flotta_proto.flotta.indexes_pb2 import QueryRange
+from flotta_proto.flotta.kv_pb2 import ScanRequest
+from flotta_proto.flotta.storage_pb2 import Operation
 from flotta_proto.flotta.txn_pb2 import CrossShardRequest
 
 from flotta_gateway.core.scans import PagePlan
@@ -23,10 +25,10 @@ async def has_outdated_query(scanner: Scanner, request: CrossShardRequest, deadl
     caller = (request.ctx.tenant_id, request.ctx.principal)
     queries = [(table.name, query) for table in request.tables for query in table.queries]
     for table, query in queries[:RECOUNTED_MAX]:
-        plan = PagePlan(query.start, query.end, rows=1, page_bytes=1, count_only=True, tag=query.tag)
-        template = Operation(kind=SCAN_INDEX, scan=ScanRange(index_id=query.index_id))
+        bounds = QueryRange(start=query.start, end=query.end, tags=[query.tag] if query.tag else [])
         try:
-            async with scanner.page(plan, template, caller, deadline_ms, table, counts_keys=False) as page:
+            plan = PagePlan(ScanRequest(count_only=True), 1, 1, bounds, query.index_id)
+            async with scanner.page(plan, Operation(), caller, deadline_ms, table, counts_keys=False) as page:
                 if not page.rest and page.count != len(query.keys):
                     return True
         except (ServiceError, RequestFailed):

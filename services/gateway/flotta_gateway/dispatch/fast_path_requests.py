@@ -30,7 +30,7 @@ from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.permissions import Permissions, permission_of
 from flotta_gateway.settings import GatewaySettings
 
-_Indexes = dict[str, tuple[int, list[tuple[str, int]], bytes]]
+_Indexes = dict[str, tuple[int, bytes]]
 
 
 def open_router(settings: GatewaySettings) -> FastPathRouter:
@@ -133,11 +133,7 @@ class FastPathRequests:
 
 def _indexes(table: TableRoutes) -> _Indexes:
     ready = [] if table.options is None else [index for index in table.options.indexes if index.ready]
-    indexes: _Indexes = {}
-    for index in ready:
-        fields: list[tuple[str, int]] = [(field.path, field.type) for field in index.fields]
-        indexes[index.name] = (index.id, fields, index.SerializeToString())
-    return indexes
+    return {index.name: (index.id, index.SerializeToString()) for index in ready}
 
 
 def _writable_id(table: TableRoutes) -> str | None:

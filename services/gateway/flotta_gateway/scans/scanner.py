@@ -4,8 +4,8 @@ All shards are asked at once, through the dispatcher. A range within one tag nee
 names the keys that its shard had. While shards split or merge, the answers may overlap or leave a gap: then missing
 shards are asked, or the page is made again.
 
-The native router makes most pages of `Kv/Scan`, with one request for each node (`native/src/fast_path/page.rs`), and
-must agree with this module.
+The router makes the first attempt at most pages of `Kv/Scan`, with one request for each node. Both drive the same
+native page (`core/scans.py`).
 
 Invariants: memory for the rows of a page is reserved before its shards are asked, except those that a split adds
 meanwhile, and is released with the page, or while it waits for a shard (`permits.py`); no page takes longer than its
@@ -14,30 +14,20 @@ deadline; a page that failed returns no rows.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Protocol
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
-from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, is_within_one_tag, key_hash, table_of, tag_of
+from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, key_hash, table_of
 from flotta_cluster.permissions import ALL_TABLES
-from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import POSITION_BYTES_MAX, VALUE_BYTES_MAX
 from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import Operation, ScanPart, ScanRange
 
-from flotta_gateway.core.scans import (
-    PagePlan,
-    PageRows,
-    Residue,
-    Row,
-    frontier,
-    missing_residues,
-    page_of,
-    share_of,
-    skip_positions,
-)
+from flotta_gateway.core.scans import SHARE_BYTES_MIN, Missing, PagePlan, Residue, ScanPage, missing_residues
 from flotta_gateway.dispatch.admission import AdmissionQueue, Flow
 from flotta_gateway.dispatch.call import Caller
 from flotta_gateway.dispatch.node_call import Submit, answers_to
@@ -51,6 +41,8 @@ COUNTED_SHARDS_MAX: Final = 16
 ROW_COUNTS_MIN: Final = 2  # may run in one flow, however many shards each has
 PAGE_COST_MIN: Final = 1 << 20  # a count needs no memory, but must not flood the nodes either
 SHARD_COST_MIN: Final = 128 << 10
+SKIP_ROWS: Final = 1 << 14  # about the most positions that are merged for one page
+SKIP_BYTES: Final = 1 << 20
 
 Parts = dict[Residue, ScanPart]
 
@@ -61,17 +53,6 @@ class _ShardsChanged(Exception):
 
 class _LargeRow(Exception):
     """The page needs memory for a value of any size, and has to wait for it."""
-
-
-@dataclass(frozen=True, slots=True)
-class ScanPage:
-    """One page of a scan. `parts` name the shards that were read, and their revisions. `rest`: see `PageRows`."""
-
-    parts: Collection[ScanPart] = ()
-    rows: Sequence[Row] = ()
-    count: int = 0
-    rest: bytes = b""
-    has_waited: bool = False  # for a shard
 
 
 class ScanSource(Protocol):
@@ -101,14 +82,10 @@ class _LiveShards:
 
     def tag_hashes(self, plan: PagePlan) -> set[int] | None:
         """The hashes of all keys that the plan can find, if it fixes their tags."""
-        if plan.heads is not None:
-            return set(map(key_hash, plan.heads.values())) if all(plan.heads.values()) else None
-        if plan.tag is not None:
-            return {key_hash(plan.tag)} if plan.tag else None
         table = self.routing.maps.current.table(self.table)
-        if table is None or not has_tags(table.table_id) or not is_within_one_tag(plan.start, plan.end):
+        if not plan.tags or table is None or not has_tags(table.table_id):
             return None
-        return {key_hash(tag_of(plan.start))}
+        return set(map(key_hash, plan.tags))
 
     async def ask(
         self, residues: Sequence[Residue], requests: Sequence[Operation], deadline_ms: float, submit: Submit
@@ -153,21 +130,21 @@ class Scanner:
         is_counted: bool = False,
     ) -> AsyncIterator[ScanPage]:
         """One page, whose memory is reserved until the context ends. `template` is the request to each shard, without
-        the range. `source` replaces the shards that the table has now. Without `counts_keys`, the caller charges the
-        rows to the credential. Each `client` gets a fair share. `continues`: it is not the first page of its scan.
-        `is_counted`: the router has counted its first request against the credential's limits. Raises a ServiceError,
-        or RequestFailed."""
+        its kind and range. `source` replaces the shards that the table has now. Without `counts_keys`, the caller
+        charges the rows to the credential. Each `client` gets a fair share. `continues`: it is not the first page of
+        its scan. `is_counted`: the router has counted its first request against the credential's limits. Raises a
+        ServiceError, or RequestFailed."""
         self._routing.admit(caller)
-        if plan.empty:
+        if plan.is_empty:
             yield ScanPage()
             return
         pauses = 0
         permit = self.permit(deadline_ms)
         permit.counted_submits = int(is_counted)
         source = source or _LiveShards(self._routing, table)
-        work = _PageWork(self, permit, source, template, deadline_ms, table, client, continues)
+        work = _PageWork(self, plan, permit, source, template, deadline_ms, table, client, continues)
         try:
-            while (scan_page := await permit.run(partial(work.page, plan))) is None:
+            while (scan_page := await permit.run(work.page)) is None:
                 permit.release()
                 await self._routing.pause(pauses, deadline_ms, SHARDS_CHANGING, ErrorInfo(ErrorReason.RESHARDING))
                 pauses += 1
@@ -186,6 +163,7 @@ class _PageWork:
     """The work of building one page of a scan from the answers of shards."""
 
     scanner: Scanner
+    plan: PagePlan
     permit: Permit
     source: ScanSource
     template: Operation
@@ -196,95 +174,82 @@ class _PageWork:
     _row_bytes: int = 0  # reserved for one large row
     _tag_hashes: set[int] | None = None  # set if each key of the range has one of these hashes
 
-    async def page(self, plan: PagePlan) -> ScanPage | None:
+    async def page(self) -> ScanPage | None:
         """The page; None if shards were split or merged meanwhile."""
+        request = self.plan.request
         try:
-            if plan.skip:
-                return await self.skip(plan)
-            if plan.count_limit:
-                return await self.count_to_limit(plan)
-            return await (self.count(plan) if plan.count_only else self.rows(plan))
+            every = await self._residues()
+            if request.skip:
+                return await self.skip(every)
+            return await (self.count(every) if request.count_only else self.rows(every))
         except _ShardsChanged:
             return None
         except _LargeRow:
             self._row_bytes = VALUE_BYTES_MAX
-        return await self.page(plan)
+        return await self.page()
 
-    async def rows(self, plan: PagePlan) -> ScanPage:
-        every = await self._residues(plan)
-        piece = plan.piece(len(every))
-        await self._reserve(every, len(every) * (piece.bytes_max + plan.heads_bytes) + self._row_bytes)
+    async def rows(self, every: list[Residue]) -> ScanPage:
+        piece = self.plan.piece(len(every))
+        await self._reserve(every, piece)
         parts = await self._complete(every, piece)
-        page = page_of(plan, parts)
-        if not page.rows and page.rest:
-            parts, page = await self._with_next_row(plan, parts)
-        return ScanPage(parts.values(), page.rows, len(page.rows), page.rest)
+        page = self.plan.merge(parts.values())
+        return await self._with_next_row(parts, page.rest) if page.missing is Missing.NEXT_ROW else page
 
-    async def count(self, plan: PagePlan) -> ScanPage:
+    async def count(self, every: list[Residue]) -> ScanPage:
         """Count the rows up to one key. A shard stops when it has read too many keys. The page ends at the first key,
         in the order of the scan, at which a shard has stopped. Shards that got further count again up to that key,
         mostly from the blocks that they have just remembered."""
-        every = await self._residues(plan)
-        piece = plan.piece(len(every))
-        running_max = None if piece.index_id else max(ROW_COUNTS_MIN, COUNTED_SHARDS_MAX // len(every))
-        await self._reserve(every, len(every) * plan.heads_bytes, running_max)
+        plan = self.plan
+        if plan.request.count_limit:  # any rows can reach it, so each shard first counts only its share
+            piece = plan.piece(len(every))
+            await self._reserve(every, piece)
+            page = plan.merge((await self._complete(every, piece)).values())
+            if page.missing is Missing.NOTHING:
+                return page
+        piece = plan.piece(1)
+        await self._reserve(every, piece, max(ROW_COUNTS_MIN, COUNTED_SHARDS_MAX // len(every)))
         parts = await self._complete(every, piece)
-        while (least := frontier(plan, parts)) is not None:
-            bound, _ = least
-            further = [residue for residue, part in parts.items() if part.rest != bound]
-            if not further:
-                break
-            for residue, part in zip(
-                further, await self._ask(further, plan.before(bound).piece(len(parts))), strict=True
-            ):
+        while (page := plan.merge(parts.values())).missing is Missing.RECOUNT:
+            further = [residue for residue, part in parts.items() if part.rest != page.rest]
+            if piece.reverse:
+                piece.start = page.rest
+            else:
+                piece.end = page.rest
+            for residue, part in zip(further, await self._ask(further, piece), strict=True):
                 _check_same(residue, part)
-                part.rest = part.rest or bound
+                part.rest = part.rest or page.rest
                 parts[residue] = part
-        rest = least[0] if least is not None else b""
-        return ScanPage(parts.values(), (), sum(part.count for part in parts.values()), rest)
+        return page
 
-    async def count_to_limit(self, plan: PagePlan) -> ScanPage:
-        """Any rows can reach the limit, so each shard first counts only its share of it."""
-        every = await self._residues(plan)
-        await self._reserve(every, len(every) * plan.heads_bytes)
-        parts = await self._complete(every, plan.count_of(share_of(plan.count_limit, len(every))))
-        page = ScanPage(parts.values(), (), sum(part.count for part in parts.values()))
-        if page.count < plan.count_limit and frontier(plan, parts) is not None:
-            page = await self.count(plan)
-        return page if page.count < plan.count_limit else ScanPage(page.parts, (), plan.count_limit)
-
-    async def skip(self, plan: PagePlan) -> ScanPage:
+    async def skip(self, every: list[Residue]) -> ScanPage:
         """A single shard counts the rows to skip. Several send their positions, since only a merge finds the first."""
-        every = await self._residues(plan)
-        piece = plan.positions(len(every))
-        await self._reserve(every, len(every) * (piece.bytes_max + plan.heads_bytes))
+        positions = _positions_of(self.plan.piece(len(every)), len(every))
+        await self._reserve(every, positions)
         if len(every) == 1:
-            parts = await self._complete(every, plan.count_of(plan.skip))
+            parts = await self._complete(every, self.plan.piece(1))
             if len(parts) == 1:  # otherwise it has just split
-                (only,) = parts.values()
-                return ScanPage([only], (), only.count, only.rest)
-        parts = await self._complete(every, piece)
-        return ScanPage(parts.values(), (), *skip_positions(plan, parts))
+                return self.plan.merge(parts.values())
+        return self.plan.merge((await self._complete(every, positions)).values())
 
-    async def _with_next_row(self, plan: PagePlan, parts: Parts) -> tuple[Parts, PageRows]:
-        """Get the next row alone. This is needed if the row is larger than the share of its shard, or lies behind many
-        expired rows: until it is known, no row can be shown. The shard starts over, so that all its rows are of one
-        state."""
-        least = frontier(plan, parts)
-        if least is None:
-            raise ValueError("a page without rows is the last one, or a shard has more")
-        bound, residue = least
+    async def _with_next_row(self, parts: Parts, frontier: bytes) -> ScanPage:
+        """Get the row at the frontier alone: until it is known, no row can be shown. Its shard starts over, so that all
+        its rows are of one state."""
+        residue = next(residue for residue, part in parts.items() if part.rest == frontier)
         self._reserve_row()
-        (part,) = await self._ask([residue], plan.next_row())
+        one_row = self.plan.piece(1)
+        one_row.rows_max = 1
+        one_row.bytes_max = 0  # of any size
+        (part,) = await self._ask([residue], one_row)
         _check_same(residue, part)
-        if part.keys or not part.rest or plan.has_passed(bound, part.rest):
+        has_passed = part.rest <= frontier if one_row.reverse else part.rest >= frontier
+        if part.keys or not part.rest or has_passed:
             parts = {**parts, residue: part}  # otherwise the first answer has passed more expired rows
-        return parts, page_of(plan, parts)
+        return self.plan.merge(parts.values())
 
-    async def _residues(self, plan: PagePlan) -> list[Residue]:
+    async def _residues(self) -> list[Residue]:
         """The shards to ask first. All shards of a snapshot are asked, because it ends if one of them is not used."""
         every = await self.source.residues(self.deadline_ms)
-        self._tag_hashes = self.source.tag_hashes(plan) if isinstance(self.source, _LiveShards) else None
+        self._tag_hashes = self.source.tag_hashes(self.plan) if isinstance(self.source, _LiveShards) else None
         return self._in_range(every)
 
     def _in_range(self, residues: list[Residue]) -> list[Residue]:
@@ -312,13 +277,14 @@ class _PageWork:
     async def _ask(self, residues: Sequence[Residue], scan: ScanRange) -> list[ScanPart]:
         requests = []
         for _ in residues:
-            request = Operation(scan=scan)
+            request = Operation(kind=self.plan.kind, scan=scan)
             request.MergeFrom(self.template)
             requests.append(request)
         return await self.source.ask(residues, requests, self.deadline_ms, self.permit.submit)
 
-    async def _reserve(self, residues: Sequence[Residue], size: int, running_max: int | None = None) -> None:
-        """Wait for a permit to ask these shards, with `size` bytes of memory. It replaces what the page holds."""
+    async def _reserve(self, residues: Sequence[Residue], piece: ScanRange, running_max: int | None = None) -> None:
+        """Wait for a permit to ask these shards, with memory for their answers. It replaces what the page holds."""
+        size = len(residues) * (piece.bytes_max + sum(map(len, piece.heads))) + self._row_bytes
         cost_min = min(max(PAGE_COST_MIN, len(residues) * SHARD_COST_MIN), self.scanner.queue.capacity // 4)
         flow = Flow(self.client, self.table, running_max)
         await self.permit.acquire(flow, max(size, cost_min), continues=self.continues)
@@ -327,6 +293,17 @@ class _PageWork:
         """Waiting with the memory that the page has could deadlock, so it starts over if there is no more."""
         if not self._row_bytes and not self.permit.try_extend(VALUE_BYTES_MAX):
             raise _LargeRow
+
+
+def _positions_of(count: ScanRange, shards: int) -> ScanRange:
+    """Changes the count of one of `shards` into a request for the positions of those rows."""
+    count.count_only = False
+    count.keys_only = True
+    count.positions_only = True
+    count.remembered_rows_max = 0
+    count.rows_max = min(count.rows_max, SKIP_ROWS // shards + 1)
+    count.bytes_max = min(count.rows_max * POSITION_BYTES_MAX, max(SKIP_BYTES // shards, SHARE_BYTES_MIN))
+    return count
 
 
 def _check_same(residue: Residue, part: ScanPart) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import replace
 from typing import Final
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
@@ -42,7 +41,7 @@ class PresentRows:
         start, end = bounds_of(prefix, b"", b"")
         if is_of_namespace(table.name):
             start, end = visible_bounds((start, end))
-        self._plan: PagePlan | None = PagePlan(start, end, rows=PAGE_ROWS, page_bytes=MESSAGE_BYTES)
+        self._unsent: tuple[bytes, bytes] | None = (start, end)
         self._source: SnapshotShards
         self.close: Callable[[], None] = lambda: None
         self.revisions: dict[Residue, int] = {}
@@ -55,14 +54,15 @@ class PresentRows:
 
     @property
     def are_sent(self) -> bool:
-        return self._plan is None
+        return self._unsent is None
 
     async def next_message(self, rows_max: int, admit: Callable[[int, int], bool]) -> bytes:
         """The next page as a serialised response. It is empty if the page has no rows, or if `admit` refuses its bytes
         and rows. A page that was refused, or has failed, is read again by the next call."""
-        if self._plan is None:
+        if self._unsent is None:
             return b""
-        plan = replace(self._plan, rows=rows_max)
+        start, end = self._unsent
+        plan = PagePlan.of_keys(start, end, rows=rows_max, page_bytes=MESSAGE_BYTES)
         until_ms = self._routing.clock.monotonic_ms() + PAGE_MS
         async with self._scanner.page(
             plan, Operation(), UNNAMED_CALLER, until_ms, self._table.name, self._source, counts_keys=False
@@ -70,7 +70,7 @@ class PresentRows:
             entries = [entry for _, entry in page.rows]
             if entries and not admit(sum(map(len, entries)), len(entries)):
                 return b""
-            self._plan = plan.rest(page.rest) if page.rest else None
+            self._unsent = (page.rest, end) if page.rest else None
             return _message(entries) if entries else b""
 
 

@@ -1,4 +1,4 @@
-"""Pages that need one shard: Python asks only that shard, and the native router makes the same page byte for byte."""
+"""Pages that need one shard: the router's attempt and the scanner ask only that shard, and return its rows."""
 
 import random
 from types import SimpleNamespace
@@ -9,7 +9,6 @@ from flotta_cluster.permissions import Right
 from flotta_gateway.core.scans import ALL_ROWS, COUNT_ROWS
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
 from flotta_gateway.dispatch.permissions import Permissions
-from flotta_gateway.faces.flotta.scans import token_of
 from flotta_native import FastPathRouter
 from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
@@ -18,6 +17,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.security.credentials import PRESENTED, GrantLimits, KnownCredential
 from flotta_storage.reads.turn_reads import demand_of
 
+from tests.harness.gateway.page_tokens import token_of
 from tests.unit.gateway.routed_requests import some_context, some_read_options
 from tests.unit.gateway.scan_world import NODES, ScanWorld
 
@@ -78,17 +78,29 @@ def some_scan(rng):
     return {name: value for name, (chance, value) in choices.items() if rng.random() < chance}
 
 
+def keys_in_range(scan):
+    keys = (
+        key for key in KEYS if key.startswith(scan.prefix) and scan.start <= key and (not scan.end or key < scan.end)
+    )
+    return sorted(keys, reverse=scan.reverse)
+
+
 @pytest.mark.parametrize(("shards", "table"), [(1, "default"), (1, "t10001"), (3, "g10002")])
-async def test_router_and_python_build_the_same_pages(shards, table):
+async def test_routed_and_retried_pages_have_the_rows_of_their_range(shards, table):
     world, rng, native_pages, tokens = RoutedWorld(shards, table), random.Random(shards), 0, 0
     for _ in range(200):
         fields = some_scan(rng)
         world.steps_max, world.step_rows = rng.choice((0, 0, 1)), 2
+        left = keys_in_range(ScanRequest(**fields))
         for _ in range(4):
             world.asked.clear()
             native, expected = world.native_page(**fields), await world.page(**fields)
+            if expected.status.code == Status.OK and not fields.get("count_only"):
+                assert [entry.key for entry in expected.entries] == left[: expected.count], fields
+                del left[: expected.count]
+                assert expected.next_page_token or not left
             if native is not None:
-                assert native == expected.SerializeToString(), fields
+                assert ScanResponse.FromString(native) == expected, fields
                 (_, routed), (_, by_python) = world.asked
                 assert (routed.shard_id, routed.epoch, routed.key) == (by_python.shard_id, by_python.epoch, b"")
                 assert (routed.scan, demand_of(routed)) == (by_python.scan, demand_of(by_python))
@@ -101,12 +113,11 @@ async def test_router_and_python_build_the_same_pages(shards, table):
 
 
 @pytest.mark.parametrize("limit", [0, 9, COUNT_ROWS + 1, 1_000_000])
-async def test_router_and_python_limit_a_count_by_the_keys_that_it_reads(limit):
+async def test_count_is_limited_by_the_keys_that_it_reads(limit):
     world = RoutedWorld()
     native = world.native_page(count_only=True, count_limit=limit)
-    assert native == (await world.page(count_only=True, count_limit=limit)).SerializeToString()
-    (_, routed), (_, by_python) = world.asked
-    assert routed.scan == by_python.scan
+    assert ScanResponse.FromString(native).count == min(limit or ALL_ROWS, len(ROWS))
+    ((_, routed),) = world.asked
     assert routed.scan.rows_max <= COUNT_ROWS
     assert routed.scan.rows_max + routed.scan.remembered_rows_max == (limit or ALL_ROWS)
 
@@ -167,7 +178,7 @@ async def test_table_recreated_without_tags_is_scanned_completely():
     assert (await world.page(prefix=b"{ann}")).count == 5
 
 
-def test_tokens_of_other_scans_and_tables_are_left_to_python():
+def test_router_answers_no_token_of_another_scan_or_table():
     world, request = RoutedWorld(1, "t10001"), ScanRequest(prefix=b"x")
     token = token_of(request, b"xa", "t10001")
     assert world.native_page(prefix=b"x", page_token=token) is not None

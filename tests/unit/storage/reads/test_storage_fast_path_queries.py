@@ -1,40 +1,27 @@
-"""Index queries that the native router makes have the ranges, tokens and rows of those in Python."""
+"""The router takes the index queries that bring their range."""
 
 import zlib
-from datetime import UTC, date, datetime
-from random import Random
-from uuid import UUID
+from unittest.mock import patch
 
 import pytest
-from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.hashing import shard_index
-from flotta_cluster.indexes.queries import ranges_of
+from flotta_cluster.indexes.queries import set_range
 from flotta_cluster.indexes.values import encode_part
 from flotta_consensus.api import EntryKind, LogEntry
-from flotta_gateway.faces.flotta.scans import token_of
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
+from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.core.index_catalog import IndexSpec
 from flotta_storage.indexes.build_commands import build_payload, define_payload
-from flotta_storage.requests.replies import unknown_kind
 
+from tests.harness.gateway.page_tokens import token_of
 from tests.unit.storage.merging_nodes import KEYS, MergingNodes, keys_in
 
 pytestmark = pytest.mark.slow
 
-SAMPLES = {
-    ("a", 1): ["", "Zoë #{%}", "x" * 300],
-    ("b", 2): [0, -120, 10**25],
-    ("c", 3): [0.0, -1.5, 1.7e308],
-    ("d", 4): [True, False],
-    ("e", 5): [date(2024, 2, 29)],
-    ("f", 6): [datetime(2024, 2, 29, 1, 2, 3, 4, UTC)],
-    ("g", 7): [UUID(int=255)],
-    ("h", 10): ["Ann", "ann", "ZOË #{%}"],
-    ("$tag", 1): ["ann", "x{a b}", b"{s:\xff#}", "a}", ""],
-}
+INDEX = IndexDefinition(fields=[{"path": "a", "type": "INT"}])
 
 
 class QueriedNodes(MergingNodes):
@@ -42,16 +29,17 @@ class QueriedNodes(MergingNodes):
         super().__init__(shards, nodes)
         self.router.serve(["/flotta.indexes.v1.IndexQueries/QueryExtended"])
         self.query = {}
-        self.route(shards, indexes={"i": (7, [("a", 2)], b"definition")})
+        self.index = INDEX
+        self.route(shards, indexes={"i": (7, b"definition")})
 
     def apply(self, payload):
         for machine in (replica.machine for replica in self.replicas):
             machine.apply_many([LogEntry(machine.applied_index() + 1, 2, EntryKind.NORMAL, payload)])
 
     def offer(self, **fields):
-        return self.router.offer(
-            1, 0, QueryRequest(table="default", index="i", scan=fields, **self.query).SerializeToString(), now_us=0
-        )
+        query = QueryRequest(table="default", index="i", scan=fields, **self.query)
+        set_range(query, self.index, b"definition")
+        return self.router.offer(1, 0, query.SerializeToString(), now_us=0)
 
 
 @pytest.mark.parametrize(("shards", "nodes"), [(1, 1), (8, 1), (8, 3)])
@@ -101,58 +89,41 @@ def test_any_of_merges_its_values_in_all_shards(shards, nodes):
         assert keys_in(pages) == [sort_key for page in pages for sort_key in page.sort_keys] == rest
 
 
-def test_a_node_without_merged_any_of_still_gets_other_merged_scans():
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {},
+        {"range": {"index_definition": b"earlier"}},
+        {"range": {"index_definition": b"definition", "start": bytes(3 << 20)}},
+        {"range": {"index_definition": b"definition"}, "snapshot": {}},
+        {"range": {"index_definition": b"definition"}, "wants_positions": True},
+    ],
+)
+def test_router_takes_only_a_range_of_the_present_index_and_rows(fields):
+    query = QueryRequest(table="default", index="i", **fields)
+    assert not QueriedNodes(1, 1).router.offer(1, 0, query.SerializeToString(), now_us=0)
+
+
+@pytest.mark.parametrize("scan", [{"heads": [b"b#", b"a#"]}, {"start": bytes(5_000)}])
+def test_invalid_range_fails_only_its_own_query(scan):
     world = QueriedNodes(2, 1)
-    world.query = {"values": [b""], "any_of": [{"values": [encode_part("", 1)]}]}
+    world.apply(define_payload(1, [IndexSpec(7, "i", False, (("a", 2, b""),))]))
+    for _ in range(2):
+        world.apply(build_payload(0, 7))
+    query = QueryRequest(table="default", index="i", range={"index_definition": b"definition", **scan})
+    with patch.object(world, "offer", lambda: world.router.offer(1, 0, query.SerializeToString(), now_us=0)):
+        assert world.page() is None
+    assert [reply.code for reply in world.replies] == [Status.INVALID_ARGUMENT]
+    assert world.page().status.code == Status.OK
+
+
+@pytest.mark.parametrize(("value", "tag"), [("x{a b}", b"a b"), ("a}", b"a}"), (12, b"i:b12#"), (b"{\xff}", b"\xff")])
+def test_query_of_one_tag_asks_its_shard(value, tag):
+    world = QueriedNodes(4, 1)
+    world.route(4, True, indexes={"i": (7, b"definition")})
+    world.index = IndexDefinition(fields=[{"path": "$tag", "type": "STR"}])
+    world.query = {"values": [encode_part("", value)]}
     assert world.offer()
-    ((link, frame),) = world.router.take_frames()
+    ((_, frame),) = world.router.take_frames()
     (sent,) = pb.OperationFrame.FromString(frame).operations
-    world.router.replied(link, pb.ReplyFrame(replies=[unknown_kind(sent)]).SerializeToString(), 0)
-    assert [response for _, response, _ in world.router.take_done()] == [None]
-    assert not world.offer()
-    world.query = {}
-    assert world.offer()
-
-
-def test_router_takes_only_queries_with_the_range_that_python_computes():
-    world, random, taken, refused = QueriedNodes(4, 1), Random(1), 0, 0
-
-    def part_for(field):
-        part = bytearray(encode_part("", random.choice([None, *SAMPLES[field]])))
-        if random.random() < 0.3:
-            at = random.randrange(len(part))
-            part[at : at + random.randrange(2)] = random.choices(b"079afAZs#%~+-\xff", k=random.randrange(2))
-        return bytes(part)
-
-    for call in range(6_000):
-        fields = random.sample(list(SAMPLES), 3)
-        index = IndexDefinition(fields=[{"path": path, "type": kind} for path, kind in fields[:2]])
-        world.route(4, True, indexes={"i": (7, fields[:2], b"")})
-        count = random.randrange(3)
-        bounds = {name: part_for(fields[count]) for name in ("start", "end", "prefix") if random.random() < 0.2}
-        query = QueryRequest(table="default", index="i", values=map(part_for, fields[:count]), **bounds)
-        for place in range(count + (random.random() < 0.05)):
-            if random.random() < 0.3:
-                query.any_of.add(field=place, values=[part_for(fields[place]) for _ in range(random.randrange(4))])
-                if place < count and random.random() < 0.95:
-                    query.values[place] = b""
-        query.all_fields = random.random() < 0.1
-        is_taken = world.router.offer(call, 0, query.SerializeToString(), now_us=0)
-        try:
-            heads, start, end = ranges_of(index, query)
-        except InvalidArgument:
-            refused += 1
-            assert not is_taken, query
-            continue
-        assert is_taken or start >= end > b"" or not heads or ("$tag", 1) in fields, query
-        for _, frame in world.router.take_frames():
-            (sent,) = pb.OperationFrame.FromString(frame).operations
-            assert (sent.scan.start, sent.scan.end, sent.scan.index_id) == (start, end, 7)
-            (tag,) = set(heads.values())
-            kinds = (pb.SCAN_EXTENDED, pb.SCAN_SHARDS_EXTENDED) if query.any_of else (pb.SCAN_INDEX, pb.SCAN_SHARDS)
-            assert sent.kind == kinds[not tag]
-            assert sent.scan.heads == (list(heads) if query.any_of else [])
-            assert not tag or sent.shard_id == f"shard-{shard_index(tag, 4)}"
-            taken += 1
-        world.router.forget(call, 0)
-    assert taken > 1_000 < refused
+    assert (sent.kind, sent.shard_id, sent.scan.index_id) == (pb.SCAN_INDEX, f"shard-{shard_index(tag, 4)}", 7)

@@ -191,8 +191,8 @@ def test_a_stopping_node_ends_its_scans():
     assert world.page(world.nodes[0].handler.detach) is None
 
 
-@pytest.mark.parametrize(("code", "is_asked_again"), [(Status.INVALID_ARGUMENT, False), (Status.UNAVAILABLE, True)])
-def test_one_refusal_ends_the_page_and_an_older_node_is_not_asked_again(code, is_asked_again):
+@pytest.mark.parametrize("code", [Status.INVALID_ARGUMENT, Status.UNAVAILABLE])
+def test_one_refusal_ends_only_its_page(code):
     world, ends = MergingNodes(), []
     assert world.offer()
     for link, frame in world.router.take_frames():
@@ -201,7 +201,7 @@ def test_one_refusal_ends_the_page_and_an_older_node_is_not_asked_again(code, is
         ends.append([response for _, response, _ in world.router.take_done()])
         assert (world.router.calls_open(), world.router.bytes_open(), world.router.page_bytes()) == (0, 0, 0)
     assert ends == [[None], [], []]
-    assert world.offer() == is_asked_again
+    assert world.offer()
 
 
 @pytest.mark.parametrize(

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.indexes.definitions import is_extended, statuses_in
+from flotta_cluster.indexes.queries import set_range
 from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanResponse
@@ -13,6 +16,7 @@ from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async.calls import AsyncCalls
+from flotta._core.indexes.client_indexes import indexes_of
 from flotta._core.messages import raise_unless_read
 from flotta._core.paging.cursors import CURSORS
 from flotta._core.paging.pages import ScanReply
@@ -32,11 +36,23 @@ _NOT_FOUND = Status.NOT_FOUND
 
 
 async def send_query(calls: AsyncCalls, query: pb.QueryRequest, attempts: Attempts) -> ScanReply:
+    """Sends the range along if this client has seen the index, which spares the gateway's Python."""
     scan = query.scan
     method = _QUERY_EXTENDED if query.any_of or is_extended_scan(scan) else _QUERY
     if scan.HasField("seek"):
         method = _QUERY_FROM
-    reply: ScanReply = await calls.cluster.exchange(method, query, attempts, table=query.table)
+    table = query.table
+    known = indexes_of(calls.connections)
+    seen = known.definitions.get((table, query.index))
+    if seen is None:
+        query.ClearField("range")  # it may be a copy of a query with other conditions
+    else:
+        with suppress(InvalidArgument):  # the gateway decides that, because the index may have been replaced
+            set_range(query, seen.index, seen.serialised)
+    reply: ScanReply = await calls.cluster.exchange(method, query, attempts, table=table)
+    definition = reply.columns.index_definition
+    if definition and (seen is None or definition != seen.serialised):
+        known.keep_definition(table, query.index, definition)
     if reply.status.code == _NOT_FOUND:
         raise NoIndexError(reply.status.message)
     return reply

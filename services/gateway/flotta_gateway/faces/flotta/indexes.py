@@ -1,18 +1,18 @@
 """`flotta.indexes.v1`: the coordinators manage indexes, and a query is a scan of positions instead of keys.
 
 The gateway checks the values of a query against the definition on its map, so clients need not cache definitions.
+One that knows the definition sends the range along, which lets the router take the query.
 """
 
 from __future__ import annotations
 
-import zlib
 from typing import Any
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError, Unavailable, Unfinished
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.indexes.definitions import check_index_name, has_extended_fields, is_extended
-from flotta_cluster.indexes.queries import ranges_of
+from flotta_cluster.indexes.queries import set_range
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.request_checks import check_context
 from flotta_cluster.shard_map import TableRoutes
@@ -104,45 +104,20 @@ class IndexQueriesService(IndexQueriesServicer):
         table = checked(request.table or DEFAULT_TABLE)
         scan = request.scan
         try:
-            if scan.prefix or scan.start or scan.end:
-                raise InvalidArgument("scan must have no prefix, start or end: use those of the query")
             index = await self._ready_index(table, request.index, self._gateway.deadline_ms(context))
-            ranges = ranges_of(index, request)
-            scan.start = ranges.start
-            scan.end = ranges.end
+            ranges = set_range(request, index, index.SerializeToString())
             source = self._snapshots.shards_of(request.snapshot) if request.HasField("snapshot") else None
-            token_head = b"%d:" % index.id
-            if request.any_of:
-                token_head += b"%08x:" % zlib.crc32(b"\n".join(ranges.heads))
-            if scan.page_token and not scan.page_token[:-1].startswith(token_head):
-                raise InvalidArgument("page_token is corrupt or from another index or query: start over without it")
         except ServiceError as error:
             return ScanResponse(status=self._gateway.refusal(error, context, table))
-        scan.page_token = scan.page_token.removeprefix(token_head)
         needs_heads = request.wants_positions and bool(request.any_of)
         keys_only = scan.keys_only
         scan.keys_only = keys_only and not needs_heads
-        response = await page(
-            self._gateway,
-            scan,
-            context,
-            table,
-            source,
-            index_id=index.id,
-            tag=ranges.heads.get(b"", b""),
-            heads=ranges.heads if request.any_of else None,
-            wants_position=request.wants_position,
-            wants_positions=request.wants_positions,
-        )
+        response = await page(self._gateway, scan, context, table, source, query=request, index_id=index.id)
         if needs_heads:
             try:
                 add_heads(response, index, ranges, keys_only=keys_only)
             except InvalidArgument as error:
                 return ScanResponse(status=self._gateway.refusal(error, context, table))
-        if response.status.code == Status.OK:
-            response.index_definition = index.SerializeToString()
-        if response.next_page_token:
-            response.next_page_token = token_head + response.next_page_token
         return response
 
     async def QueryExtended(self, request: pb.QueryRequest, context: Any) -> ScanResponse:

@@ -8,7 +8,7 @@ from typing import Final
 from flotta_cluster.requests.node_requests import KeyRequest
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.txn_checks import check_txn
-from flotta_proto.flotta.storage_pb2 import GET, READ_TXN, SCAN, TXN, Operation
+from flotta_proto.flotta.storage_pb2 import GET, READ_TXN, TXN, Operation
 from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, Txn
 from flotta_proto.kvdb import gateway_pb2 as kv
 
@@ -104,8 +104,8 @@ class NamespaceRows:
         `most_bytes` of keys; `most` 0: there is neither limit."""
         start, end = bounds
         rows = min(limit, PAGE_ROWS) if limit else PAGE_ROWS
-        plan = PagePlan(start, end, keys_only=keys_only, rows=rows, page_bytes=PAGE_BYTES)
-        scan = Operation(kind=SCAN, consistency=kv.STRONG)
+        plan = PagePlan.of_keys(start, end, keys_only=keys_only, rows=rows, page_bytes=PAGE_BYTES)
+        scan = Operation(consistency=kv.STRONG)
         scanner = self._gateway.scanner
         async with scanner.page(plan, scan, UNNAMED_CALLER, deadline_ms, table) as page:
             collected = list(page.rows)

@@ -21,14 +21,13 @@ from flotta_proto.kvdb.gateway_pb2 import STRONG
 from flotta_proto.regatta.mvcc_pb2 import KeyValue
 from flotta_proto.regatta.regatta_pb2 import RangeRequest, RangeResponse
 
-from flotta_gateway.core.scans import PagePlan
+from flotta_gateway.core.scans import PagePlan, ScanPage
 from flotta_gateway.dispatch.node_call import RequestFailed, reply_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.regatta.armada_errors import armada_errors, from_failure
 from flotta_gateway.faces.regatta.checks import bounds
 from flotta_gateway.faces.regatta.chunks import RangeChunk
 from flotta_gateway.faces.regatta.table_access import TableAccess
-from flotta_gateway.scans.scanner import ScanPage
 from flotta_gateway.scans.snapshots import TableSnapshots
 
 PAGE_ROWS: Final = 1 << 16
@@ -173,7 +172,7 @@ class RangeReader:
 
     def _plan(self, request: RangeRequest, page_bytes: int = PAGE_BYTES) -> PagePlan:
         start, end = bounds(request.key, request.range_end)
-        return PagePlan(
+        return PagePlan.of_keys(
             start=start,
             end=end,
             keys_only=request.keys_only,

@@ -15,16 +15,16 @@ from flotta_cluster.errors import NotFound
 from flotta_cluster.hashing import DEFAULT_TABLE, shard_name
 from flotta_cluster.permissions import Right
 from flotta_cluster.retry import Failure, pause_ms
-from flotta_proto.flotta.storage_pb2 import SCAN, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.kvdb.gateway_pb2 import STRONG
 from flotta_proto.regatta.regatta_pb2 import ResponseHeader
 
-from flotta_gateway.core.scans import PagePlan
+from flotta_gateway.core.scans import PagePlan, ScanPage
 from flotta_gateway.dispatch.call import UNNAMED_CALLER, Presented
 from flotta_gateway.dispatch.node_call import NodeCall, answers_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.regatta.armada_errors import NO_TABLE, Busy, armada_errors
-from flotta_gateway.scans.scanner import ScanPage, ScanSource
+from flotta_gateway.scans.scanner import ScanSource
 
 T = TypeVar("T")
 
@@ -81,7 +81,7 @@ class TableAccess:
 
     async def page(self, table: str, plan: PagePlan, deadline_ms: float, source: ScanSource | None = None) -> ScanPage:
         """Rows in the order of their keys. `source` replaces the shards that the table has now."""
-        template = Operation(kind=SCAN, consistency=STRONG)
+        template = Operation(consistency=STRONG)
         with armada_errors():
             async with self.gateway.scanner.page(
                 plan, template, UNNAMED_CALLER, deadline_ms, table, source

@@ -139,7 +139,7 @@ class TableWriter:
         revision = 0
         results: list[flotta.StepResult] = []
         # If the client wants the deleted rows, they must fit into the answer of the transaction.
-        plan = PagePlan(
+        plan = PagePlan.of_keys(
             delete.key, delete.range_end, rows=PIECE_ROWS, page_bytes=1 << 20, keys_only=not delete.previous
         )
         while True:
