@@ -1,4 +1,4 @@
-"""What each release has stored opens whole. `record_data.py` made the recordings with the releases themselves."""
+"""The stored data of each release opens whole. `record_data.py` made the recordings with the releases themselves."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.releases.recording import data_checks as checks
-from tests.releases.recording.data_files import SUFFIX, describe, name_of, recordings
+from tests.releases.recording.data_files import FOLDER, SUFFIX, describe, name_of, recordings
 
 pytestmark = pytest.mark.slow
 
@@ -23,10 +23,13 @@ def having(part: str) -> list[Path]:
     return [recording for recording in recordings() if part in describe(recording)]
 
 
-@pytest.mark.nightly
 @pytest.mark.parametrize("recording", having("cluster"), ids=name_of)
 async def test_killed_cluster_opens_and_finishes_its_work(recording: Path, tmp_path: Path) -> None:
     await checks.check_cluster(recording, tmp_path)
+
+
+async def test_old_cluster_gets_new_features_while_a_node_stays_dead(tmp_path: Path) -> None:
+    await checks.check_cluster_without("node-3", FOLDER / f"v0.4.0{SUFFIX}", tmp_path)
 
 
 @pytest.mark.parametrize("recording", having("embedded"), ids=name_of)
@@ -34,13 +37,11 @@ def test_embedded_database_opens(recording: Path, tmp_path: Path) -> None:
     checks.check_embedded(recording, tmp_path)
 
 
-@pytest.mark.nightly
 @pytest.mark.parametrize("recording", having("server"), ids=name_of)
 def test_server_opens(recording: Path, tmp_path: Path) -> None:
     checks.check_server(recording, tmp_path, "server")
 
 
-@pytest.mark.nightly
 @pytest.mark.parametrize("recording", having("held"), ids=name_of)
 def test_server_with_a_held_upgrade_opens(recording: Path, tmp_path: Path) -> None:
     checks.check_server(recording, tmp_path, "held")

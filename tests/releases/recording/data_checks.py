@@ -19,18 +19,21 @@ from tests.harness.waiting import until, wait_until
 from tests.releases.recording.data_files import Row, describe, rows_of, unpack
 from tests.releases.recording.data_processes import FLOTTA, TIMEOUT_S, Server
 from tests.releases.recording.data_scenarios import HISTORY_FILES, MIRRORED, mirror_settings
-from tests.releases.recording.data_writes import PAGE, embedded_rows, open_members
+from tests.releases.recording.data_writes import PAGE, Order, embedded_rows, open_members
 
 TIMEOUT_MS = TIMEOUT_S * 1000
 SMALL = ("--shards", "1", "--replicas", "1")
 
 
 @asynccontextmanager
-async def started(folder: Path, base_port: int, size: int, settings: dict[str, str]) -> AsyncIterator[ProcessCluster]:
+async def started(
+    folder: Path, base_port: int, size: int, settings: dict[str, str], dead: str | None = None
+) -> AsyncIterator[ProcessCluster]:
     cluster = ProcessCluster(folder, coordinators=size, nodes=size, gateways=1, settings=settings, base_port=base_port)
     with recorded_block(base_port):
         try:
-            await cluster.start()
+            names = [*cluster.backend_names(), "gateway", "admin"] if dead else []
+            await cluster.command("start", *(name for name in names if name != dead))
             yield cluster
         except BaseException:
             print(cluster.tails())
@@ -74,6 +77,18 @@ class OpenedCluster:
         for subject, check in checks.items():
             if subject in self._saved:
                 await check()
+        await check_agrees(self._processes, TIMEOUT_S)
+
+    async def check_without(self, dead: str) -> None:
+        """The level that the dead node last reported keeps no feature off. Back again, it catches up."""
+        await self._check_rows()
+        await self._check_permissions()
+        await self._check_transfers()
+        orders = self._client.table("orders", Order)
+        await orders.create_index("by_cents", ["cents"])
+        assert await orders.index("by_cents").count() == len(self._saved["tables"]["orders"])
+        await self._processes.command("start", dead)
+        await self._check_split()
         await check_agrees(self._processes, TIMEOUT_S)
 
     async def _check_rows(self) -> None:
@@ -187,15 +202,26 @@ class OpenedCluster:
                 )
 
 
-async def check_cluster(recording: Path, folder: Path) -> None:
+@asynccontextmanager
+async def opened(recording: Path, folder: Path, dead: str | None = None) -> AsyncIterator[OpenedCluster]:
     description = describe(recording)
     saved = description["cluster"]
     await asyncio.to_thread(unpack, recording, folder, "cluster", "mirror")
     async with (
-        started(folder / "cluster", saved["base_port"], 3, HISTORY_FILES) as processes,
+        started(folder / "cluster", saved["base_port"], 3, HISTORY_FILES, dead) as processes,
         AsyncClient(processes.gateway_address(), timeout_ms=TIMEOUT_MS, token=saved.get("token")) as client,
     ):
-        await OpenedCluster(processes, client, description).check()
+        yield OpenedCluster(processes, client, description)
+
+
+async def check_cluster(recording: Path, folder: Path) -> None:
+    async with opened(recording, folder) as cluster:
+        await cluster.check()
+
+
+async def check_cluster_without(dead: str, recording: Path, folder: Path) -> None:
+    async with opened(recording, folder, dead) as cluster:
+        await cluster.check_without(dead)
 
 
 def check_embedded(recording: Path, folder: Path) -> None:
