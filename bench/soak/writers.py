@@ -13,8 +13,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Self
 
-from flotta import AsyncClient, Entry, FlottaError, Get, OutcomeUnknownError, Put
-from flotta.models import Operation
+from flotta import AsyncClient, Entry, FlottaError, Get, OutcomeUnknownError, Put, Request
 
 from bench.soak.ledger import Ledger
 from bench.soak.load_process import PAUSE_AFTER_FAILURE_S, Tally
@@ -35,7 +34,7 @@ def value_of(key: bytes, random: bytes) -> bytes:
     return random + key
 
 
-async def answers(client: AsyncClient, operations: Sequence[Operation]) -> list[Answer]:
+async def answers(client: AsyncClient, operations: Sequence[Request]) -> list[Answer]:
     """The answer to each operation, even if the whole batch failed."""
     try:
         return await client.batch(operations, return_errors=True)

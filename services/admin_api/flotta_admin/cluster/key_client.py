@@ -146,13 +146,6 @@ class KeyClient:
         _raise_unless_ok(answer.status)
         return answer
 
-    async def queue_shard(self, token: str, table: str, name: str) -> ListQueuesResponse:
-        """The time and the release level of a queue's shard."""
-        request = ListQueuesRequest(table=table, queue=name, count_max=1, time_only=True)
-        answer: ListQueuesResponse = await self.send(token, _QUEUES["List"], request)
-        _raise_unless_ok(answer.status)
-        return answer
-
     async def get(self, token: str, table: str, key: bytes) -> pb.KeyValue | None:
         request = kv_tables_pb2.GetRequest(table=table, get=pb.GetRequest(key=key))
         async with self._value_slot():
