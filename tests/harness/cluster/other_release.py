@@ -22,7 +22,7 @@ def can_hold_upgrade(python: Path) -> bool:
 
 
 async def start_other_release(cluster: ProcessCluster, checkout: Path, *names: str) -> None:
-    words = (python_of(checkout), checkout / "scripts/local_cluster.py", "start", *names)
+    words: list[str | Path] = [python_of(checkout), checkout / "scripts/local_cluster.py", "start", *names]
     process = await asyncio.create_subprocess_exec(*words, env=cluster.environment, stdout=subprocess.DEVNULL)
     if await process.wait():
         raise RuntimeError(f"{names} of the other release do not start:\n{cluster.tails()}")
