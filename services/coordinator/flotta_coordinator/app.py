@@ -138,7 +138,6 @@ class CoordinatorApp:
             timeouts=settings.timeouts(),
             check_ms=settings.liveness_check_ms,
             cluster_id=lambda: self.node.directory.identity.cluster_id,
-            level=self._level,
             group_skip=GroupSkip(draw_skip()),
             auto_grow=settings.auto_grow,
         )
@@ -152,7 +151,7 @@ class CoordinatorApp:
         )
         self._forwarder = Forwarder(self.node.dial, "coordinator", lambda: self._role.leader_address)
         self._address_probe = AddressProbe(self.store, self._pipeline, self._leadership, self.node.dial, clock)
-        self._starts = NodeStarts(self.store, self._pipeline, self._leadership, self._identify, self._level, clock)
+        self._starts = NodeStarts(self.store, self._pipeline, self._leadership, self._identify, clock)
         self.checker = SelfChecker(
             self.store, self._leadership, self.node.dial, self._pipeline.now_ms, settings.check_every
         )

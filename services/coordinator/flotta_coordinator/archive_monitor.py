@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from flotta_cluster.errors import ServiceError
-from flotta_cluster.features import Feature
 from flotta_runtime.beats import next_beat
 from flotta_runtime.logging import get_logger
 
@@ -24,7 +23,7 @@ async def monitor_archives(member: CoordinatorMember) -> None:
 
 async def record_changes(member: CoordinatorMember) -> None:
     session = member.leadership.session
-    if session is None or member.leadership.outdated or member.level() < Feature.EXPECTED_ARCHIVES.level:
+    if session is None or member.leadership.outdated:
         return
     now_ms = member.clock.monotonic_ms()
     admins = session.admins.running(now_ms)

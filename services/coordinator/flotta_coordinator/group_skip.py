@@ -14,8 +14,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from flotta_cluster.features import Feature
-
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.state import ClusterState
 
@@ -34,11 +32,11 @@ class GroupSkip:
         self._groups = groups
         self._group_min: int | None = None  # None until this process has led
 
-    def add_to(self, command: ClusterCommand, state: ClusterState, level: int) -> ClusterCommand:
-        """Every command carries the skip until one has been applied. `level`: what all coordinators know."""
+    def add_to(self, command: ClusterCommand, state: ClusterState) -> ClusterCommand:
+        """Every command carries the skip until one has been applied."""
         next_group = state.counters.group_id
         if self._group_min is None:
             self._group_min = next_group + self._groups if state.cluster_id else 0
-        if next_group >= self._group_min or level < Feature.SKIPPED_GROUPS.level:
+        if next_group >= self._group_min:
             return command
         return replace(command, group_min=self._group_min)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import NotLeader, ServiceError, Unavailable
@@ -24,7 +25,7 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.security.unused_codes import UnusedCodes
 
 from flotta_coordinator.core.archives.archive_writers import ArchiveWriters, stopped_archives, with_other_writers
-from flotta_coordinator.core.commands import ClusterCommand, with_coded_decisions, with_known_author
+from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.coordinator_commands import FoundCluster
 from flotta_coordinator.core.commands.copy_commands import RestoreTables
 from flotta_coordinator.core.commands.mirror_commands import CreateMirror, KeepRows
@@ -190,7 +191,6 @@ class Leadership:
         timeouts: Timeouts,
         check_ms: int,
         cluster_id: Callable[[], str],
-        level: Callable[[], int],
         group_skip: GroupSkip,
         auto_grow: bool = False,
         random_id: Callable[[], int] = lambda: secrets.randbits(63),
@@ -204,7 +204,6 @@ class Leadership:
         self._timeouts = timeouts
         self._check_ms = check_ms
         self._cluster_id = cluster_id
-        self.level = level  # the release level that is in use, and that all coordinators know
         self._random_id = random_id
         self._group_skip = group_skip
         self._turned = asyncio.Event()  # set and replaced at each change of role
@@ -297,13 +296,11 @@ class Leadership:
             prepared = avoid_standby(state, prepared)
         if isinstance(prepared, CommandRejection):
             return prepared
-        return self._group_skip.add_to(prepared, state, self.level())
+        return self._group_skip.add_to(prepared, state)
 
     def _prepare_with_reports(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
         session = self._session
-        level = self.level()
-        command = with_coded_decisions(with_known_author(command, level), level)
-        command = with_seed(command, level, self._random_id)
+        command = with_seed(replace(command, coded=True), self._random_id)
         command = with_own_address(state, command, session.addresses if session else None)
         if session is None:
             return command
@@ -316,7 +313,6 @@ class Leadership:
             state,
             command,
             lambda node_id: session.addresses.doubt(node_id, now_ms),
-            level,
             lambda node_id: node_id in short or bool(session.restrictions(state.nodes[node_id], now_ms).takes_nothing),
         )
 

@@ -14,7 +14,6 @@ import asyncio
 from collections.abc import Callable
 
 from flotta_cluster.errors import InvalidArgument, ServiceError
-from flotta_cluster.features import Feature
 from flotta_consensus.core.starts import (
     RAISE_EVERY_MS,
     Judgement,
@@ -44,8 +43,7 @@ WITNESS = "the leading coordinator"
 class NodeStarts:
     """Refuses storage nodes that start from a copied or outdated data directory.
 
-    `identify()` returns the function that asks which process answers at an address. `level`: see
-    `CoordinatorMember`. `run()` is the only task.
+    `identify()` returns the function that asks which process answers at an address. `run()` is the only task.
     """
 
     def __init__(
@@ -54,7 +52,6 @@ class NodeStarts:
         pipeline: Pipeline,
         leadership: Leadership,
         identify: Callable[[], Identify],
-        level: Callable[[], int],
         clock: Clock,
     ) -> None:
         self._clock = clock
@@ -62,7 +59,6 @@ class NodeStarts:
         self._pipeline = pipeline
         self._leadership = leadership
         self._identify = identify
-        self._level = level
         self._log = get_logger("coordinator.starts")
 
     async def refusal(self, request: NodeHelloRequest | NodeHeartbeatRequest) -> str:
@@ -92,8 +88,7 @@ class NodeStarts:
         shown = _shown(hello)
         if shown is not None:
             start = NodeStart(hello.node_id, shown.number, shown.start_id)
-            if self._level() >= Feature.NODE_STARTS.level:
-                expect_applied(await self._pipeline.submit(NoteStarts((start,))))
+            expect_applied(await self._pipeline.submit(NoteStarts((start,))))
             session = self._leadership.require()
             session.starts[hello.node_id] = start
             session.copies.pop(hello.node_id, None)
@@ -123,7 +118,7 @@ class NodeStarts:
         while True:
             await asyncio.sleep(RAISE_EVERY_MS / 1000)
             session = self._leadership.session
-            newer = self._newer(session) if session is not None and self._level() >= Feature.NODE_STARTS.level else ()
+            newer = self._newer(session) if session is not None else ()
             if newer:
                 try:
                     expect_applied(await self._pipeline.submit(NoteStarts(newer)))

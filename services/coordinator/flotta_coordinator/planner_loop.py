@@ -14,7 +14,6 @@ from dataclasses import replace
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import ServiceError, Unavailable
-from flotta_cluster.features import Feature
 from flotta_cluster.health.cluster_finding import ClusterFinding
 from flotta_runtime.clock import Clock
 from flotta_runtime.config.sizes import size_text
@@ -174,7 +173,7 @@ class PlannerLoop:
         """The commands that are due for tables, whatever their shards do."""
         due: list[ClusterCommand] = [*expired_tables(state, self._pipeline.now_ms())[:DROPS_AT_ONCE]]
         lacks_uids = any(table.number and not table.uid for table in state.tables.values())
-        if lacks_uids and self._leadership.level() >= Feature.NAMED_HISTORY.level:
+        if lacks_uids:
             due.append(IdentifyTables())
         return due
 

@@ -9,7 +9,6 @@ from functools import cache
 from typing import Any, TypeVar
 
 from flotta_cluster.errors import InvalidArgument
-from flotta_cluster.features import Feature
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, table_of
 from flotta_cluster.indexes.definitions import (
     FIRST_EXTRACTION,
@@ -302,10 +301,9 @@ def notice_messages(notices: Iterable[ReportedNotice]) -> list[pb.NodeNotice]:
     return [pb.NodeNotice(kind=notice.kind, text=notice.text) for notice in notices]
 
 
-def place(request: cluster_pb2.NodeHeartbeatRequest, level: int) -> ClaimedAddress | None:
-    """The address that the node reports; None if it reports none. `level`: the lowest of the coordinators."""
-    machine = request.machine if level >= Feature.MACHINES.level else ""
-    return ClaimedAddress(request.address, request.zone, machine) if request.address else None
+def place(request: cluster_pb2.NodeHeartbeatRequest) -> ClaimedAddress | None:
+    """The address that the node reports; None if it reports none."""
+    return ClaimedAddress(request.address, request.zone, request.machine) if request.address else None
 
 
 def notices(messages: Iterable[pb.NodeNotice]) -> tuple[ReportedNotice, ...]:

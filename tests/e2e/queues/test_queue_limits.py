@@ -7,7 +7,6 @@ from flotta import InvalidArgumentError, PreconditionFailedError, QueueStats
 from flotta._async.queues import queue_limits
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_cluster.queues.limits import fence_txn, parse_rate
-from flotta_consensus.levels import LEVEL
 
 from tests.harness.cluster.whole_cluster import running
 from tests.harness.mirrors.two_sites import two_sites
@@ -141,34 +140,6 @@ async def test_admin_api_changes_only_the_settings_that_it_names(tmp_path, monke
         )
         await cluster.client.queue(NAME).pause()
         assert commits[1:] == [fence_txn(QueueKeys(NAME))]
-
-
-async def test_replica_of_a_limited_queue_does_not_vote_on_an_older_node(tmp_path, monkeypatch):
-    async with running(tmp_path, nodes=2, backup_dir=None) as cluster:
-        await cluster.create(1, 1)
-        await cluster.client.create_table("queues", tags=True, replicas=1)
-        queue = cluster.client.queue(NAME)
-        await queue.pause()
-
-        async def shard():
-            return (await shards_of(cluster))[0]
-
-        (home,) = (await shard())["replicas"]
-        (other,) = set(cluster.nodes) - {home}
-        duties = cluster.nodes[home].backend.duties
-        monkeypatch.setattr(duties, "_levels", lambda nodes: 24 if list(nodes) else LEVEL)
-        await cluster.order(f"/admin/shards/{(await shard())['id']}/move", from_node_id=home, to_node_id=other)
-
-        async def waits_for_upgrade():
-            return any("upgrade it" in progress.waits_for for progress in duties._progress.values())
-
-        async def has_moved():
-            return (await shard())["replicas"] == [other]
-
-        await until(waits_for_upgrade)
-        assert (await shard())["leader"] == home
-        await queue.resume()
-        await until(has_moved)
 
 
 @pytest.mark.parametrize("text", ["10/s", "5/10m", "1/250ms", "7/90s", "1000000000/31d"])

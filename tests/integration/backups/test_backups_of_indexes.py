@@ -8,6 +8,7 @@ from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_proto.flotta.operator_pb2 import ListUnfinishedResponse
 
+from tests.harness.cluster.earlier_states import with_first_extraction
 from tests.harness.cluster.whole_cluster import running
 from tests.integration.backups.archive_steps import ARCHIVING, archived
 from tests.integration.backups.backup_tables import done
@@ -53,7 +54,7 @@ async def test_restore_keeps_each_extraction_and_omits_a_build_that_may_fail(tmp
         await cluster.create(1, 1)
         await cluster.client.create_table("users")
         users = cluster.client.table("users", dict)
-        with mock.patch.object(cluster.leader.member, "level", lambda: 23):
+        with with_first_extraction():
             await users.create_index("first", [IndexField("n", int)], strict=False)
         await users.create_index("first", [IndexField("n", int)], strict=False, exist_ok=True)
         await users.create_index("second", [IndexField("n", int)])

@@ -15,10 +15,7 @@ from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_backup.format.files import read_manifest
 from flotta_proto.flotta import kv_tables_pb2 as pb
 from flotta_proto.flotta import operator_pb2
-from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import gateway_pb2 as kv
-from flotta_replica.node.group_node import GroupNode
-from flotta_runtime.rpc.server import channel
 
 from tests.harness.backups.made_archive import MadeArchive, MadeTable
 from tests.harness.cluster.whole_cluster import WholeCluster, running
@@ -148,41 +145,6 @@ async def test_creating_and_dropping_tables_does_not_disturb_a_backup(
         assert over["outcome"].startswith("200 keys of 1 shards, ")
         assert over["outcome"].endswith("; without goes, dropped during the backup")
         assert not (await flotta(cluster, "check", str(backups / "b")))["problems"]
-
-
-async def test_only_default_is_restored_during_a_coordinator_upgrade(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """One that does not know the command for tables would end on it, so it is not logged, and nothing is made."""
-    backups = tmp_path / "backups"
-    async with running(tmp_path / "old", nodes=1, backup_dir=backups) as old:
-        await old.create(2, 1)
-        await create(old, "orders", 1)
-        await fill(old, "default", KEYS)
-        await done(old, "/admin/backups", directory="all")
-    monkeypatch.setattr(GroupNode, "level", lambda self: 2)
-    async with running(tmp_path / "new", nodes=1, backup_dir=backups) as new:
-        await until(new.takes_a_restore)
-        over = await new.ended(await new.order("/admin/restores", directory="all"))
-        assert (over["status"], "start all of them, with a newer release" in over["outcome"]) == ("FAILED", True), over
-        beside = await new.web.post("/admin/restores", json={"directory": "all", "tables": ["orders"]})
-        assert (beside.status_code, "start all of them, with a newer release" in beside.text) == (412, True)
-        refused = await new.web.post("/admin/restores", json={"directory": "all", "credentials": True})
-        assert (refused.status_code, "credentials: some coordinators run an older" in refused.text) == (412, True)
-        assert await sizes(new) == {}
-        link = channel(new.coordinator, "token")
-        orders = OperatorStub(link.grpc)
-        for order, request in (
-            (orders.HoldDefault, operator_pb2.HoldDefaultRequest(number=1)),
-            (orders.RestoreTables, operator_pb2.RestoreTablesRequest(number=1)),
-            (orders.FinishRestore, operator_pb2.FinishRestoreRequest(number=1, outcome="x")),
-            (orders.AbandonRestore, operator_pb2.AbandonRestoreRequest(table_ids=["default"])),
-        ):
-            with pytest.raises(grpc.aio.AioRpcError, match="start all of them, with a newer release"):
-                await order(request, metadata=link.metadata, timeout=20)
-        await link.close()
-        assert "200 keys" in await done(new, "/admin/restores", directory="all", tables=["default"])
-        assert await sizes(new) == {"default": 2}
 
 
 async def test_options_round_trip_unless_coordinators_would_ignore_them(tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+from dataclasses import replace
 from unittest import mock
 
 import pytest
@@ -17,7 +18,7 @@ from flotta_admin.backups.restoring import restored_tables
 from flotta_admin.backups.restoring.archive_restore import RestoreAsOf
 from flotta_backup.expired_rows import ExpiredRows
 from flotta_cluster.errors import PreconditionFailed
-from flotta_cluster.features import Feature
+from flotta_coordinator import wire
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
@@ -263,7 +264,8 @@ async def test_copies_must_come_from_the_live_table_in_order(cluster, monkeypatc
     await orders.put_many({"a": "1", "b": "1"})
     await copy(cluster, "orders", "before")
     with monkeypatch.context() as patch:
-        patch.setattr(cluster.leader.member, "level", lambda: Feature.TABLE_ORIGINS.level - 1)
+        restore_tables = wire.restore_tables
+        patch.setattr(wire, "restore_tables", lambda request: replace(restore_tables(request), saved_ms=0))
         assert await copy(cluster, "orders", "older-release") == "DONE"
     await orders.delete("a")
     await copy(cluster, "orders", "after")

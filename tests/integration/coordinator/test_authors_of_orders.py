@@ -4,12 +4,10 @@ the field.
 
 from __future__ import annotations
 
-from flotta_cluster.features import Feature
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.security.requested_by import HEADER
 
-from tests.harness.waiting import until
 from tests.integration.coordinator.coordinator_harness import CALL_S, Client, Coordinators
 
 ANN = "credential ann"
@@ -29,8 +27,6 @@ async def authors(client: Client) -> dict[str, str]:
 
 
 async def test_author_of_a_forwarded_request_reaches_all_coordinators(three: Coordinators) -> None:
-    nodes = [app.node for app in three.apps.values()]
-    await until(lambda: all(node.level() >= Feature.AUTHORS.level for node in nodes), "some levels are not reported")
     follower = three.client((await three.followers())[0])
     await register(follower, "node-1")
     await follower.register("node-2", "node-2:1")
@@ -42,13 +38,8 @@ async def test_author_of_a_forwarded_request_reaches_all_coordinators(three: Coo
     assert [await authors(three.client(name)) for name in three.apps] == [named] * 3
 
 
-async def test_author_is_omitted_while_a_coordinator_runs_an_earlier_release(one: Coordinators) -> None:
-    level = Feature.AUTHORS.level - 1
-    one.apps["c1"]._leadership.level = lambda: level
+async def test_long_author_is_shortened(one: Coordinators) -> None:
     client = one.client("c1")
-    await register(client, "node-1")
-    level += 1
-    await register(client, "node-2", ANN + "n" * 900)
-    found = await authors(client)
-    assert found["node-1"] == ""
-    assert found["node-2"].startswith(f"{ANN}nn") and len(found["node-2"]) < 200
+    await register(client, "node-1", ANN + "n" * 900)
+    author = (await authors(client))["node-1"]
+    assert author.startswith(f"{ANN}nn") and len(author) < 200

@@ -51,11 +51,3 @@ async def test_stopped_archive_is_a_problem_until_an_operator_ends_it(one: Coord
     assert (await call(one, "EndArchives", pb.EndArchivesRequest())).places == ["/archive"]
     assert await stopped_archives(one) == []
     assert (await call(one, "EndArchives", pb.EndArchivesRequest())).places == []
-
-
-async def test_nothing_is_logged_while_a_coordinator_has_an_earlier_release(one: Coordinators) -> None:
-    member = one.apps["c1"].member
-    member.level = lambda: 26
-    await call(one, "AnnounceAdmin", pb.AnnounceAdminRequest(admin=WRITER))
-    await archive_monitor.record_changes(member)
-    assert not member.store.state().archives

@@ -20,7 +20,6 @@ from flotta import (
 from flotta._core.requests.retries import raise_in_doubt
 from flotta_cluster.error_info import ErrorReason
 from flotta_coordinator.core.indexes.index_reports import IndexReports
-from flotta_coordinator.core.upgrades.upgrade_rules import LevelReport
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_proto.regatta import regatta_pb2, regatta_pb2_grpc
@@ -188,34 +187,6 @@ def test_creation_whose_wait_times_out_has_had_an_effect(new_table):
         users.create_index("email", ["email"], timeout_ms=2_000)
     assert caught.value.effect is flotta.Effect.PARTIAL
     assert users.index("email").wait().state == "ready"
-
-
-class FixedLevels(dict):
-    """The release levels of all nodes, which their heartbeats cannot change."""
-
-    def __init__(self, member, level):
-        super().__init__(dict.fromkeys(member.store.state().nodes, LevelReport(level)))
-
-    def __setitem__(self, node_id, level):
-        pass
-
-
-def test_half_upgraded_cluster_refuses_an_index(cluster, new_table):
-    users, member = new_table(), cluster.leader.member
-    for older in (
-        mock.patch.object(member, "level", lambda: 21),
-        mock.patch.object(member.leadership.session, "level_reports", FixedLevels(member, 21)),
-    ):
-        with (
-            older,
-            pytest.raises(
-                PreconditionFailedError,
-                match="a release without secondary indexes",
-                check=has_reason(ErrorReason.UPGRADE_REQUIRED),
-            ),
-        ):
-            users.create_index("email", ["email"], strict=False)
-    assert not users.indexes()
 
 
 def test_query_within_a_tag_reads_one_shard(new_table):

@@ -1,11 +1,10 @@
-"""Which extraction an index gets while a cluster is upgraded, and what each does with the rows of queues."""
-
-from unittest import mock
+"""Which extraction an index has, and what each does with the rows of queues."""
 
 import flotta
 import pytest
 from flotta import IndexField, InvalidArgumentError, PreconditionFailedError
 
+from tests.harness.cluster.earlier_states import with_first_extraction
 from tests.harness.cluster.whole_cluster import running_in_thread
 
 NUMBER = [IndexField("n", int)]
@@ -24,16 +23,10 @@ def client(cluster):
         yield made
 
 
-def half_upgraded(cluster):
-    return mock.patch.object(cluster.leader.member, "level", lambda: 23)
-
-
-def test_index_from_before_the_upgrade_keeps_the_first_extraction(cluster, client):
+def test_index_from_before_the_upgrade_keeps_the_first_extraction(client):
     rows = client.table(client.create_table("upgraded").name)
-    with half_upgraded(cluster):
+    with with_first_extraction():
         first = rows.create_index("first", NUMBER, strict=False)
-        with pytest.raises(PreconditionFailedError, match="a release without strict indexes"):
-            rows.create_index("strict", NUMBER)
     second = rows.create_index("second", NUMBER)
     rows.create_index("first", NUMBER, exist_ok=True)
     with pytest.raises(PreconditionFailedError, match="too old to become strict"):
@@ -48,10 +41,10 @@ def test_index_from_before_the_upgrade_keeps_the_first_extraction(cluster, clien
 
 
 @pytest.mark.parametrize("shards", [1, 3])
-def test_neither_extraction_shows_the_rows_of_queues(cluster, client, shards):
+def test_neither_extraction_shows_the_rows_of_queues(client, shards):
     name = client.create_table(f"shop{shards}", shards=shards, tags=True).name
     rows = client.table(name, dict)
-    with half_upgraded(cluster):
+    with with_first_extraction():
         rows.create_index("first", NUMBER, strict=False)
     rows.create_index("second", NUMBER, strict=True)
     queue = client.queue("jobs", dict, table=name)

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 from flotta import AsyncClient, AsyncTable, AsyncTransaction, Consistency, InvalidArgumentError, Put
 from flotta_cluster.hashing import table_key_hash
-from flotta_replica.node.group_node import GroupNode
 
 from tests.harness.cluster.whole_cluster import WholeCluster, running
 
@@ -105,14 +104,3 @@ async def test_recreated_table_is_routed_by_its_own_tags_option(tmp_path: Path) 
                 ]
                 assert len(set(shard_ids)) == (1 if tags else 3)
                 await client.drop_table("t")
-
-
-async def test_tags_wait_for_the_last_coordinator(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(GroupNode, "level", lambda self: 3)
-    async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
-        await cluster.create(1, 1)
-        response = await cluster.web.post("/admin/tables", json={"name": "t", "tags": True})
-        assert (response.status_code, "run a release without tables with tags" in response.text) == (412, True), (
-            response.text
-        )
-        assert (await cluster.web.post("/admin/tables", json={"name": "t"})).json()["tags"] is False

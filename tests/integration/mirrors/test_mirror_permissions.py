@@ -8,11 +8,11 @@ import shlex
 
 import pytest
 from flotta import AsyncClient, PermissionDeniedError
-from flotta_coordinator.member import CoordinatorMember
 from flotta_gateway.faces.flotta.sources.service import SourcesService
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
+from tests.harness.cluster.earlier_states import limit_no_mirrors
 from tests.harness.cluster.whole_cluster import KEY, running
 from tests.harness.mirrors.two_sites import Sites, address_of
 from tests.harness.waiting import until
@@ -85,16 +85,8 @@ async def test_a_mirror_follows_the_permissions_of_its_source(sites):
 
 async def test_status_names_the_command_that_closes_an_older_mirror(sites, monkeypatch, tmp_path):
     with monkeypatch.context() as patch:
-        patch.setattr(CoordinatorMember, "level", lambda self: 13)
-        await grant(sites.rome, "anonymous", "none", "prices")
-        await until(lambda: is_refused(sites.rome, read, "prices"))
+        limit_no_mirrors(patch)
         await begin(sites, "salaries")
-
-        async def is_left_out():
-            statuses = sites.paris.gateway.core.mirrors.statuses()
-            return any(one.name == "prices" and "without mirrors of closed tables" in one.problem for one in statuses)
-
-        await until(is_left_out)
     await close_in_rome(sites)
 
     async def problems():
@@ -111,8 +103,6 @@ async def test_status_names_the_command_that_closes_an_older_mirror(sites, monke
     assert ended.exit_code == 0, ended.output
     await until(lambda: is_refused(sites.paris, read))
     assert not sites.paris.gateway.core.mirrors.open_problem()
-    await sites.shown("prices")
-    assert await is_refused(sites.paris, read, "prices")
 
 
 async def test_a_source_that_does_not_report_permissions_counts_as_closed(sites, monkeypatch):

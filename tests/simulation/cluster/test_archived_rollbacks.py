@@ -6,11 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 from flotta_admin.backups.inventory.overview import look_at_archive
-from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_backup.format.names import history_of
 from flotta_backup.pitr import coverage
 from flotta_cluster.errors import PreconditionFailed
-from flotta_cluster.features import Feature
 from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -160,33 +157,6 @@ def test_rollback_that_only_brings_a_dropped_table_back(fate):
             site.pass_version(version)
         site.note_moment()
         site.check_moments()
-
-
-def test_new_history_waits_for_the_end_of_a_held_upgrade(monkeypatch):
-    held = {"level": Feature.ARCHIVE_HISTORIES.level - 1}
-    dated_credentials = CoordinatorClient.dated_credentials
-
-    async def at_level(client):
-        news = await dated_credentials(client)
-        news.date.level = held.get("level", news.date.level)
-        return news
-
-    monkeypatch.setattr(CoordinatorClient, "dated_credentials", at_level)
-    with archived_site() as site:
-        disks = site.copy_disks(*site.world.storages)
-        site.write("lost", 3)
-        site.note_moment()
-        with site.archiver_away("restarts"):
-            site.restart(disks)
-            site.rows["default"] = {}
-            site.write("new", 1)
-        assert not any(map(history_of, site.bucket.files))
-        assert "flotta upgrade finish" in site.process.archiver.report.public_problem(site.process.wall_ms())
-        held.clear()
-        site.cluster.wait(3 * STORED_MS)
-        site.note_moment()
-        site.check_moments()
-        assert not site.process.archiver.report.problem(site.process.wall_ms())
 
 
 def test_second_rollback_returns_to_the_first_history_and_undoes_a_split():

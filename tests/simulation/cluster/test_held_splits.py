@@ -1,8 +1,6 @@
 """An operator sees what a split waits for after its switch, and can end the wait."""
 
 import pytest
-from flotta_cluster.features import Feature
-from flotta_coordinator.api import operator_service
 from flotta_coordinator.core.state import NodeStatus
 from flotta_proto.flotta import cluster_pb2, operator_pb2
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
@@ -11,7 +9,7 @@ from flotta_proto.kvdb.coordinator_pb2 import SetShardLeaderRequest
 from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
 from flotta_storage.core.keys import data_key
 
-from tests.harness.cluster.features import withhold_feature
+from tests.harness.cluster.earlier_states import prepare_no_splits
 from tests.simulation.cluster.slow_splits import (
     KEYS,
     ask,
@@ -69,7 +67,7 @@ def test_draining_the_dead_node_lets_pruning_finish(calm):
 
 
 def test_switched_split_names_the_full_leader_and_a_way_around_it(calm, monkeypatch):
-    withhold_feature(monkeypatch, operator_service, Feature.PREPARED_SPLITS)
+    prepare_no_splits(monkeypatch)
     *followers, leader = followers_and_leader(calm)
     for node in followers:
         node.backend.copies.step_pause_s = 0

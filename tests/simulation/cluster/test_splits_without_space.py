@@ -1,15 +1,13 @@
 """Merges, mirror copies, and splits that cannot be cancelled wait for disk space, and the table keeps serving."""
 
 import pytest
-from flotta_cluster.features import Feature
-from flotta_coordinator.api import operator_service
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.core.keys import data_key
 
-from tests.harness.cluster.features import withhold_feature
+from tests.harness.cluster.earlier_states import prepare_no_splits
 from tests.simulation.cluster.slow_splits import (
     KEYS,
     ask,
@@ -47,7 +45,7 @@ def test_a_mirror_serves_reads_until_its_split_has_space(sites):
 
 
 def test_unprepared_split_waits_for_its_leader_but_not_full_followers(calm, monkeypatch):
-    withhold_feature(monkeypatch, operator_service, Feature.PREPARED_SPLITS)
+    prepare_no_splits(monkeypatch)
     nodes, before = calm.world.storages, spaces(calm)
     for node in nodes:
         node.backend.copies.step_pause_s = 0
@@ -117,7 +115,7 @@ def test_mirror_copy_waits_for_space_but_changes_do_not(sites):
 
 @pytest.mark.parametrize("fault", ["down", "full"])
 def test_rows_expire_while_a_follower_lacks_the_children(calm, monkeypatch, fault):
-    withhold_feature(monkeypatch, operator_service, Feature.PREPARED_SPLITS)
+    prepare_no_splits(monkeypatch)
     nodes = calm.world.storages
     follower, _, leader = sorted(nodes, key=lambda node: node.backend.duties.leads(node.table.of_shard("shard-0")))
 

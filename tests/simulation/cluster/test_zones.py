@@ -8,7 +8,6 @@ import grpc
 import pytest
 from flotta_cluster.health.findings import findings_of_notes
 from flotta_cluster.tables.table_options import encode_options
-from flotta_coordinator.member import CoordinatorMember
 from flotta_proto.flotta import cluster_pb2, operator_pb2
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
@@ -93,22 +92,6 @@ def test_gateway_and_coordinator_apply_or_refuse_option_sets(calm):
                 call(TablesStub, method, request(options={"level": 999, "names": ["colour"]}))
             reply = call(TablesStub, method, request(options=encode_options({"leader_zone": zone})))
             assert reply.table.options.leader_zone == zone
-
-
-def test_leader_zone_needs_upgraded_coordinators(calm, monkeypatch):
-    monkeypatch.setattr(CoordinatorMember, "level", lambda self: 20)
-    for service, method, request in (
-        (TablesStub, "SetLeaderZone", pb.SetLeaderZoneRequest(options={"name": "default"}, leader_zone="a")),
-        (TablesStub, "SetLeaderZone", pb.SetLeaderZoneRequest(options={"name": "default", "read_only": True})),
-        (TablesStub, "CreateInZone", pb.CreateInZoneRequest(table={"name": "orders"}, leader_zone="a")),
-        (
-            OperatorStub,
-            "RestoreTables",
-            operator_pb2.RestoreTablesRequest(tables=[{"options": encode_options({"leader_zone": "a"})}]),
-        ),
-    ):
-        with pytest.raises(grpc.aio.AioRpcError, match="a release without the option leader_zone"):
-            ask(calm, service, method, request)
 
 
 @pytest.mark.parametrize("gateway", [0, 1])

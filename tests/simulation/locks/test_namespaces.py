@@ -7,7 +7,6 @@ from typing import Any
 
 import grpc
 import pytest
-from flotta_cluster.features import Feature
 from flotta_gateway.faces.primatomic import keys, rows
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
@@ -18,7 +17,6 @@ from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceStub
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
-from flotta_storage.replicas.replica_table import Replica
 
 from tests.simulation.calm_cluster import CalmCluster, small_cluster
 
@@ -115,8 +113,7 @@ def test_key_expires_after_its_ttl(app: App) -> None:
     assert app.get("short") == b"v", "a put without a time clears it"
 
 
-@pytest.mark.parametrize(("levels_behind", "drift_ms_max"), [(0, 0), (1, 100)])
-def test_swap_keeps_the_expiry(app, monkeypatch, levels_behind, drift_ms_max):
+def test_swap_keeps_the_expiry(app, monkeypatch):
     async def noting(*arguments):
         row = await get(*arguments)
         expiries_ms.append(row.expire_time_ms)
@@ -125,11 +122,10 @@ def test_swap_keeps_the_expiry(app, monkeypatch, levels_behind, drift_ms_max):
     get = rows.NamespaceRows.get
     expiries_ms = []
     monkeypatch.setattr(rows.NamespaceRows, "get", noting)
-    monkeypatch.setattr(Replica, "level", lambda *_: Feature.EXTENDED_PUTS.level - levels_behind)
     assert app.put("a", b"1", ttl_ms=60_000) == 0
     assert [app.swap("a", b"1", b"2") for _ in range(2)] == [True, False]
     before_ms, after_ms = expiries_ms
-    assert abs(after_ms - before_ms) <= drift_ms_max
+    assert after_ms == before_ms
 
 
 def test_swap_requires_the_expected_value(app: App) -> None:

@@ -7,10 +7,8 @@ from typing import Any
 
 import grpc.aio
 import pytest
-from flotta_cluster.features import Feature
 from flotta_cluster.tables import namespace_rows
 from flotta_cluster.tables.namespaces import LOCK_NAMESPACE
-from flotta_coordinator.api import namespaces_service
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.tables_pb2 import CreateNamespaceRequest, DropTableRequest
@@ -22,9 +20,8 @@ from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
 from flotta_storage.core import keys
 from flotta_storage.locks import released_claims
-from flotta_storage.locks.lock_table import RELEASES_STORED_MAX, LockTable
+from flotta_storage.locks.lock_table import RELEASES_STORED_MAX
 
-from tests.harness.cluster.features import withhold_feature
 from tests.simulation.calm_cluster import CalmCluster, small_cluster
 from tests.simulation.calm_site import CalmSite
 from tests.simulation.locks.lock_programs import Program
@@ -157,18 +154,6 @@ def test_a_credential_that_creates_the_namespace_does_not_own_it(cluster: CalmCl
     call(NamespacesStub, "Create", CreateNamespaceRequest(name=LOCK_NAMESPACE, owner="first"))
     cluster.wait(1_000)
     assert exists(cluster) and Holder(cluster, "anonymous").acquire() > 0, "an owner would shut others out"
-
-
-def test_older_processes_are_named_for_an_upgrade(cluster: CalmCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    holder = Holder(cluster, "holder")
-    with monkeypatch.context() as patch:
-        withhold_feature(patch, namespaces_service, Feature.TRANSIENT_LOCKS)
-        assert "coordinators are stopped, or run a release without client.lock" in holder.acquire()
-        patch.setattr(namespaces_service, "check_coordinators", lambda *_: None)
-        assert "runs a release without client.lock: upgrade it first" in holder.acquire()
-    assert not exists(cluster)
-    monkeypatch.setattr(LockTable, "find_or_open", LockTable.find)  # an older leader ignores `transient`
-    assert f"the leader of {TABLE} runs a release without client.lock: upgrade it" in holder.acquire()
 
 
 def test_a_dropped_namespace_is_created_again_and_no_other_is(cluster: CalmCluster) -> None:

@@ -6,10 +6,7 @@ from collections.abc import Iterator
 
 import grpc.aio
 import pytest
-from flotta_cluster.features import Feature
-from flotta_coordinator import planner_loop
-from flotta_coordinator.api import mirrors_service
-from flotta_coordinator.core import checks, leader_checks
+from flotta_coordinator.core import checks
 from flotta_gateway.core.mirror_failures import MirrorFailure
 from flotta_gateway.mirrors import gone_sources, mirrors
 from flotta_gateway.mirrors.replication import source_shard
@@ -27,10 +24,9 @@ from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
-from flotta_storage.mirrors import mirror_requests, term_requests
 from flotta_storage.requests.hints import Hints
 
-from tests.harness.cluster.features import withhold_feature
+from tests.harness.cluster.earlier_states import give_no_uids, name_no_terms, store_no_witnesses
 from tests.simulation.calm_cluster import small_cluster
 from tests.simulation.cluster.coordinator_requests import order
 from tests.simulation.mirrors.kept_sites import MONDAY, Pair
@@ -109,17 +105,15 @@ def test_nothing_is_kept_without_a_retention(sites: Pair, monkeypatch: pytest.Mo
     sites.until(lambda: list(sites.paris.world.map_rules.newest.tables) == ["default"])
 
 
-@pytest.mark.parametrize("obstacle", ["disk", "table limit", "older coordinator"])
+@pytest.mark.parametrize("obstacle", ["disk", "table limit"])
 def test_copy_stalls_until_its_rows_can_be_kept(sites: Pair, obstacle: str, monkeypatch: pytest.MonkeyPatch) -> None:
     sites.put_all(b"monday")
     sites.begin()
     with monkeypatch.context() as patch:
         if obstacle == "disk":
             patch.setattr(Hints, "lack_of_space", lambda _, job, __: "the disk is full" * (job == "the kept rows"))
-        elif obstacle == "table limit":
-            patch.setattr(checks, "TABLES_MAX", 1)
         else:
-            withhold_feature(patch, mirrors_service, Feature.KEPT_TABLES)
+            patch.setattr(checks, "TABLES_MAX", 1)
         sites.outage()
         sites.until(lambda: any(CANNOT_KEEP in status.problem for status in sites.statuses()))
         assert sites.values_of(sites.table("default")) == MONDAY
@@ -185,7 +179,7 @@ def test_copy_goes_on_if_the_source_names_its_first_term_meanwhile(
 
     sites.put_all(b"monday")
     with monkeypatch.context() as patch:
-        withhold_feature(patch, term_requests, Feature.NAMED_HISTORY)
+        name_no_terms(patch)
         sites.begin()
         patch.setattr(source_shard.SourceShard, "page", first_page_only)
         sites.order_copy()
@@ -262,8 +256,9 @@ def test_write_through_a_mirror_never_reaches_another_table_with_its_id(sites: P
 
 def test_existing_mirror_gets_its_ids_without_a_new_copy(sites: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        for module in (leader_checks, planner_loop, mirrors_service, term_requests, mirror_requests):
-            withhold_feature(patch, module, Feature.NAMED_HISTORY)
+        give_no_uids(patch)
+        name_no_terms(patch)
+        store_no_witnesses(patch)
         sites.begin_with_orders()
         assert not sites.table("orders").mirror.source_uid
     replicas = list(sites.paris.world.storages[0].table)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_index
 from flotta_gateway.core.mirror_failures import MirrorFailure
 from flotta_gateway.mirrors.replication import shard_copier
@@ -14,11 +13,9 @@ from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.core.keys import NAMED_TERMS_KEY
 from flotta_storage.core.mirror_progress import MirrorProgress
-from flotta_storage.merge import merge_leader
-from flotta_storage.mirrors import mirror_requests, term_requests
 from flotta_storage.replicas.replica_table import Replica
 
-from tests.harness.cluster.features import withhold_feature
+from tests.harness.cluster.earlier_states import name_no_terms, store_no_witnesses
 from tests.simulation.mirrors.mirrored_sites import (
     KEYS,
     Sites,
@@ -136,7 +133,7 @@ def test_lost_deletion_stops_a_mirror_that_knows_no_change(
     sites: Sites, has_witness: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not has_witness:
-        withhold_feature(monkeypatch, mirror_requests, Feature.NAMED_HISTORY)
+        store_no_witnesses(monkeypatch)
     begin(sites)
     disks = delete_after_copying_disks(sites)
     sites.reshard(1)
@@ -164,13 +161,9 @@ def test_mirror_that_knows_no_change_continues_after_restarts_and_a_merge(sites:
     sites.until_equal()
 
 
-@pytest.mark.parametrize("has_older_node", [False, True])
 def test_mirror_that_returns_to_a_shard_count_has_no_old_position(
-    sites: Sites, has_older_node: bool, monkeypatch: pytest.MonkeyPatch
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if has_older_node:
-        withhold_feature(monkeypatch, merge_leader, Feature.MERGED_TERMS)
-        withhold_feature(monkeypatch, mirror_requests, Feature.NAMED_HISTORY)
     begin(sites)
     with monkeypatch.context() as patch:
         reshard_without_a_step(sites, 1, patch)
@@ -180,10 +173,8 @@ def test_mirror_that_returns_to_a_shard_count_has_no_old_position(
     sites.until_equal()
 
 
-def test_merge_beside_an_older_node_keeps_no_terms_and_proves_nothing(
-    sites: Sites, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    withhold_feature(monkeypatch, term_requests, Feature.NAMED_HISTORY)
+def test_merge_of_a_source_without_named_terms_proves_nothing(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
+    name_no_terms(monkeypatch)
     begin(sites)
     sites.cut()
     sites.restart()

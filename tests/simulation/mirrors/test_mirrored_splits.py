@@ -5,9 +5,6 @@ from __future__ import annotations
 import random
 
 import pytest
-from flotta_cluster.features import Feature
-from flotta_coordinator.api import mirrors_service
-from flotta_gateway.faces.flotta.sources import requests as source_requests
 from flotta_gateway.mirrors.replication.shard_copier import ShardCopier
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
@@ -18,7 +15,6 @@ from flotta_storage.history.files import FileLimits
 from flotta_storage.mirrors import mirror_requests
 from flotta_storage.split import split_leader
 
-from tests.harness.cluster.features import withhold_feature
 from tests.simulation.cluster.coordinator_requests import order
 from tests.simulation.mirrors.mirrored_sites import (
     KEYS,
@@ -66,40 +62,6 @@ def test_splits_need_no_copy_and_keep_mirror_guarantees(sites, monkeypatch):
     sites.promote()
     assert outcomes(sites, requests, sites.address) == first
     assert min(sites.put(key, address=sites.address) for key in KEYS) > newest
-
-
-@pytest.mark.parametrize("older", ["source", "nodes", "coordinators"])
-def test_older_release_forces_one_new_copy(sites, older, monkeypatch):
-    if older == "source":
-        check = source_requests.check_request
-
-        def without_new_field(request, *args, **named):
-            if request.changes.follows_splits:
-                request.changes.follows_splits = False
-            return check(request, *args, **named)
-
-        monkeypatch.setattr(source_requests, "check_request", without_new_field)
-    elif older == "nodes":
-        withhold_feature(monkeypatch, mirror_requests, Feature.MIRRORED_SPLITS)
-    else:
-        withhold_feature(monkeypatch, mirrors_service, Feature.MIRRORED_SPLITS)
-    sites.put_all(b"before")
-    sites.begin()
-    sites.reshard(2)
-    sites.put_all(b"after")
-    sites.until_equal()
-    assert copy_of(sites) == 2
-
-
-def test_older_node_without_a_replica_also_forces_a_new_copy(sites):
-    """A replica may move there, and that release cannot read the record of the split."""
-    sites.begin(nodes=2, replicas=1)
-    (spare,) = (node.node_num for node in sites.paris.world.storages if not node.table)
-    for node in sites.paris.world.storages:
-        node.handler._shards.levels = lambda numbers: Feature.MIRRORED_SPLITS.level - (spare in set(numbers))
-    sites.reshard(2)
-    sites.until_equal()
-    assert copy_of(sites) == 2
 
 
 @pytest.mark.parametrize("stage", ["preparing", "node down", "pruning"])

@@ -9,9 +9,8 @@ from typing import Any
 
 import grpc.aio
 import pytest
-from flotta_cluster.features import Feature
 from flotta_cluster.permissions import ANONYMOUS
-from flotta_coordinator.api import mirrors_service, tables_service
+from flotta_coordinator.api import tables_service
 from flotta_gateway.mirrors import rejoins
 from flotta_proto.flotta import access_pb2, mirror_pb2, tables_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
@@ -22,7 +21,6 @@ from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_sim.disk_image import ProcessImage
 from flotta_sim.observed import InvariantChecker
 
-from tests.harness.cluster.features import withhold_feature
 from tests.simulation.locks.lock_programs import Program
 from tests.simulation.mirrors.mirrored_sites import Sites
 from tests.simulation.mirrors.mutual_mirrors import (
@@ -250,18 +248,6 @@ def test_rejoin_never_changes_anonymous_permissions(rome: Place, paris: Place) -
     rome.until(lambda: "the same permission in both clusters" in rome.status().problem)
     assert rome.table().mirror is None and not rome.status().HasField("rejoin")
     rome.order(AccessStub, "Grant", reading)
-    rome.follows()
-
-
-def test_a_table_rejoins_only_once_its_cluster_is_upgraded(
-    rome: Place, paris: Place, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    paris.promote()
-    with monkeypatch.context() as older:
-        withhold_feature(older, mirrors_service, Feature.REJOINS)
-        rome.mirror(paris)
-        rome.until(lambda: "run a release without tables that rejoin" in rome.status().problem)
-        assert rome.table().mirror is None
     rome.follows()
 
 

@@ -2,14 +2,12 @@
 
 import asyncio
 from datetime import UTC, timedelta
-from types import SimpleNamespace
 from zoneinfo import ZoneInfo
 
 import pytest
 from flotta import InvalidArgumentError, Schedule
 from flotta._async.queues.schedules import replace_schedules
 from flotta._core.queues.schedule_spec import new_declaration
-from flotta_storage.queues.older_nodes import promotion_obstacle
 
 from tests.simulation.queues.schedule_sites import HOUR_MS, site_of, utc_ms
 
@@ -132,16 +130,3 @@ def test_tick_is_skipped_until_the_previous_job_is_finished_or_dead(site):
     assert ticks_at(7) == (hour(7), hour(5))
     assert site.ticks() == [hour(7)]
     site.run(consumer.close())
-
-
-def test_older_node_becomes_no_voter_beside_a_schedule_without_overlap(site):
-    ((node, replica),) = site.leaders()
-
-    def obstacle(level):
-        step = SimpleNamespace(changes=[("voter", 1)])
-        return site.run(promotion_obstacle(node.table, replica, lambda nodes: level, step))
-
-    site.run(site.mail.set_schedules(OLD))
-    assert obstacle(24) and not obstacle(25)
-    site.run(site.mail.schedule("sync", HOURLY, "", overlap=False))
-    assert "without overlap" in obstacle(25) and not obstacle(26)

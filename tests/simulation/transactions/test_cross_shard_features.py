@@ -12,7 +12,6 @@ from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
 from flotta_proto.kvdb.gateway_pb2 import GetRequest, PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.cross_shard.part_requests import PartRequests
-from flotta_storage.replicas.replica_table import Replica
 
 from tests.simulation.calm_cluster import small_cluster
 from tests.simulation.calm_site import CalmSite
@@ -55,18 +54,6 @@ def test_reused_request_id_is_refused_and_leaves_no_lock(node):
     assert commit(node, ("", puts(home_key, key)), request_id=request_id).status.code == Status.INVALID_ARGUMENT
     node.cluster.wait(100)
     assert commit(node, ("", absent(key, new_key(0)))).succeeded
-
-
-@pytest.mark.parametrize("index", [0, 1], ids=["home", "part"])
-def test_a_half_upgraded_shard_is_named_and_gets_no_entry(node, monkeypatch, index):
-    old = node.replica(index)
-    monkeypatch.setattr(Replica, "level", lambda replica, *_: 17 if replica is old else 18)
-    status = commit(node, ("", puts(new_key(0), new_key()))).status
-    assert status.code == Status.PRECONDITION_FAILED
-    assert f"a node of {old.shard_id} runs a release without" in status.message
-    assert not node.replica(1).ledger().parts
-    node.cluster.wait(1_500)
-    assert not old.state().has_ledger, "an older replica would have stopped at that entry"
 
 
 def test_a_transaction_without_writes_is_retried_after_a_lost_answer(node, monkeypatch):

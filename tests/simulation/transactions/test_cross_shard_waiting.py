@@ -16,7 +16,7 @@ from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
 
 from tests.simulation.calm_cluster import small_cluster
-from tests.simulation.transactions.cross_shard_steps import NUMBERS, RANGE, Node, commit, new_key, puts
+from tests.simulation.transactions.cross_shard_steps import NUMBERS, Node, commit, new_key, puts
 
 pytestmark = pytest.mark.slow
 
@@ -256,19 +256,6 @@ def test_readers_share_a_ttl_row_until_it_expires(node):
     assert [node.reply(call) for call in waiting] == [None] * 3
     node.finish(second)
     assert [node.reply(call).code for call in waiting] == [Status.OK, Status.NOT_FOUND, Status.OK]
-
-
-def test_shard_with_an_older_replica_logs_version_1_and_refuses_new_features(node, monkeypatch):
-    monkeypatch.setattr(type(node.replica()), "level", lambda *_: 19)
-    key, attempt = new_key(), node.attempt()
-    node.prepare(attempt, puts(key))
-    assert node.prepare(node.attempt(), puts(key)).kind == Verdict.CONFLICT
-    node.finish(attempt)
-    calls = begin(node, RANGE, scanned=[{}]), begin(node, puts(key), "CommitKeyed", idempotency_key="k", answer=b"1")
-    node.cluster.wait(200)
-    for status in (call.result().status for call in calls):
-        assert status.code == Status.PRECONDITION_FAILED and "upgrade it first" in status.message
-    assert not node.replica().ledger().parts
 
 
 @pytest.mark.parametrize(

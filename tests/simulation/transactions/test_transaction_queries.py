@@ -2,7 +2,6 @@
 permissions and mirrors."""
 
 import pytest
-from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_index
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.requests.row_digest import digest_of_rows
@@ -23,7 +22,6 @@ from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
 from flotta_storage.cross_shard.rivals import WAIT_MS
-from flotta_storage.replicas.replica_table import Replica
 
 from tests.harness.queues.queue_steps import enqueue, job, lease
 from tests.simulation.calm_cluster import small_cluster
@@ -192,10 +190,7 @@ def test_a_reserved_query_delays_only_writers_of_its_range(node):
     assert rival.result().status.code == Status.OK
 
 
-@pytest.mark.parametrize("has_older_replica", [False, True])
-def test_a_take_waits_only_for_the_lock_of_a_whole_shard(node, monkeypatch, has_older_replica):
-    if has_older_replica:
-        monkeypatch.setattr(Replica, "level", lambda *_: Feature.QUERY_LOCKS.level - 1)
+def test_a_take_does_not_wait_for_the_lock_of_a_query(node, monkeypatch):
     cluster = node.cluster
     cluster.call(TablesStub, "CreateWithTags", tables_pb2.CreateTableRequest(name="queues", num_shards=1))
     query = blue_query(node, "queues")
@@ -207,7 +202,7 @@ def test_a_take_waits_only_for_the_lock_of_a_whole_shard(node, monkeypatch, has_
     request = TakeRequest(queue="mail", consumer="a", jobs_max=1, wait_ms=9_000)
     take = cluster.begin(QueuesStub(cluster.channel()).Take(request, timeout=10))
     cluster.wait(500)
-    assert take.done() != has_older_replica
+    assert take.done()
     monkeypatch.undo()
     cluster.wait(3_000)
     assert [taken.id for taken in take.result().jobs] == [job(1)]
@@ -326,34 +321,6 @@ def test_a_stuck_part_outside_the_range_delays_no_reservation(node):
     request = request_of(node, query, puts(new_key(0), value=BLUE), ticket=7, hold_ms=1_000)
     assert node.cluster.call(CrossShardStub, "Reserve", request).status.code == Status.OK
     assert send(node, request).succeeded
-
-
-@pytest.mark.parametrize("index", [0, 1], ids=["home", "part"])
-def test_a_shard_with_an_older_replica_refuses_only_queries(node, monkeypatch, index):
-    query = blue_query(node)
-    older = node.replica(index)
-    level = Feature.TRANSACTION_QUERIES.level
-    monkeypatch.setattr(Replica, "level", lambda replica, *_: level - (replica is older))
-    key = new_key(0)
-    status = send(node, request_of(node, query, puts(key))).status
-    assert status.code == Status.PRECONDITION_FAILED
-    assert f"a node of {older.shard_id} runs a release without queries in transactions" in status.message
-    plain = CrossShardRequest(tables=[{"txn": puts(new_key(0), new_key())}])
-    assert node.cluster.call(CrossShardStub, "Commit", plain, timeout=0.5).succeeded
-    assert value_in(node, "default", key) == b""
-
-
-@pytest.mark.parametrize("index", [0, 1], ids=["home", "part"])
-def test_a_shard_with_an_older_replica_refuses_extended_puts(node, monkeypatch, index):
-    older = node.replica(index)
-    monkeypatch.setattr(Replica, "level", lambda replica, *_: Feature.EXTENDED_PUTS.level - (replica is older))
-    keys = [new_key(0), new_key(1)]
-    steps = [{"rewrite": {"key": key, "value": BLUE}} for key in keys]
-    alone = node.cluster.call(TransactionsStub, "Commit", CommitRequest(txn={"success": [steps[index]]}))
-    across = node.cluster.call(CrossShardStub, "Commit", CrossShardRequest(tables=[{"txn": {"success": steps}}]))
-    for status in (alone.status, across.status):
-        assert status.code == Status.PRECONDITION_FAILED and Feature.EXTENDED_PUTS.label in status.message
-    assert [value_in(node, "default", key) for key in keys] == [b"", b""]
 
 
 def test_put_unless_needs_its_key_in_the_same_shard(node):

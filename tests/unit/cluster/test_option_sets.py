@@ -8,8 +8,8 @@ from flotta.command_line.commands import tables as commands
 from flotta_admin.models import tables as models
 from flotta_cluster import previous_release
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
+from flotta_cluster.features import FLOOR
 from flotta_cluster.tables.table_options import OPTIONS, decode_options, encode_options
-from flotta_consensus.levels import LEVEL
 from flotta_coordinator.core import state
 from flotta_coordinator.core.commands.copy_commands import RestoredTable
 from flotta_coordinator.core.commands.mirror_commands import CommitMirror
@@ -29,7 +29,7 @@ def test_option_is_declared_everywhere(name):
         places.append(CommitMirror)
     assert [place for place in places if name not in inspect.signature(place).parameters] == []
     assert type(getattr(TableOptions(), name)) is option.kind
-    assert option.level <= LEVEL
+    assert option.level <= FLOOR, "coordinators must refuse a later option until its `Feature` is in use"
 
 
 def test_level_is_that_of_the_newest_option():

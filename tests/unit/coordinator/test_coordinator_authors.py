@@ -7,9 +7,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from flotta_cluster.features import Feature
 from flotta_coordinator.core.codec import decode, encode, to_plain
-from flotta_coordinator.core.commands import with_known_author
 from flotta_coordinator.core.commands.access_commands import CreateCredential
 from flotta_coordinator.core.commands.node_commands import DrainNode, RegisterNode
 from flotta_coordinator.core.commands.table_commands import CreateTable
@@ -54,12 +52,9 @@ def test_access_log_records_the_author() -> None:
     assert [(entry.reason, entry.by) for entry in world.state.access_log] == [(f"{ANN} created it", ANN)]
 
 
-def test_coordinator_without_author_support_reads_none() -> None:
+def test_author_is_logged_only_if_there_is_one() -> None:
     plain = RegisterNode("node-1", "h:1", "")
     ordered = replace(plain, author=ANN)
-    assert with_known_author(ordered, Feature.AUTHORS.level - 1) == plain
-    assert encode_commands([with_known_author(ordered, Feature.AUTHORS.level - 1)]) == encode_commands([plain])
-    assert with_known_author(ordered, Feature.AUTHORS.level) is ordered
     assert decode_commands(encode_commands([ordered])) == [ordered]
     assert to_plain(plain) == {"node_id": "node-1", "address": "h:1", "zone": ""}
 

@@ -8,9 +8,7 @@ from pathlib import Path
 
 import flotta_coordinator
 import pytest
-from flotta_cluster.features import Feature
 from flotta_coordinator.core import codec
-from flotta_coordinator.core.commands import with_coded_decisions
 from flotta_coordinator.core.commands.node_commands import RegisterNode
 from flotta_coordinator.core.decision_arguments import Argument, arguments_of
 from flotta_coordinator.core.decisions.older_wording import STORED_SENTENCES
@@ -21,30 +19,28 @@ from flotta_coordinator.core.state import ClusterState, Decision
 from flotta_coordinator.core.transitions import apply
 from flotta_coordinator.wire import decision_message
 
-LEVEL = Feature.CODED_DECISIONS.level
 
-
-def registration(level: int) -> Decision:
-    command = with_coded_decisions(RegisterNode("node-1", "h:1", ""), level)
+def registration(*, coded: bool) -> Decision:
+    command = RegisterNode("node-1", "h:1", "", coded=coded)
     (decision,) = apply(ClusterState(), command, 5).state.decisions
     return codec.decode(Decision, codec.encode(decision))
 
 
-def test_older_coordinators_get_no_new_field() -> None:
-    command = with_coded_decisions(RegisterNode("node-1", "h:1", ""), LEVEL - 1)
+def test_old_entries_replay_without_the_new_fields() -> None:
+    command = RegisterNode("node-1", "h:1", "")
     assert "coded" not in codec.to_plain(command)
-    row = codec.to_plain(registration(LEVEL - 1))
+    row = codec.to_plain(registration(coded=False))
     assert sorted(row) == ["kind", "map_version", "number", "reason", "subject", "time_ms"]
     assert row["reason"] == "node-1 was registered at h:1"
 
 
 def test_new_words_apply_to_stored_decisions(monkeypatch) -> None:
-    decision = registration(LEVEL)
+    decision = registration(coded=True)
     assert decision.reason == ""
     assert decision_message(decision).reason == "node-1 was registered at h:1"
     monkeypatch.setitem(SENTENCES, "node-registered", "{address} is now {subject}")
     assert decision_message(decision).reason == "h:1 is now node-1"
-    assert registration(LEVEL) == decision
+    assert registration(coded=True) == decision
 
 
 def test_sentences_use_only_arguments_that_are_stored() -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flotta_cluster.features import Feature
 from flotta_consensus.api import (
     AnsweredByHost,
     AnswerPlan,
@@ -22,6 +21,7 @@ from flotta_consensus.api import (
 )
 from flotta_consensus.core.clock_bounds import PeerClocks
 from flotta_consensus.groups import Groups
+from flotta_consensus.levels import LEVEL
 from flotta_embedded.testing import SimEngine
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2
@@ -176,7 +176,7 @@ class Setup:
         self.spans = InMemorySpanExporter()
         self.tracer = Tracer(self.spans, "storage", new_processor=SimpleSpanProcessor)
         self.observer = Silent()
-        self.level = Feature.TRANSACTIONS.level  # of all nodes
+        self.level = LEVEL  # of all nodes
         work = self.shards = ShardAccess(
             *(replicas, hints, self.stamps, self.budget, Limits(64), deadlines, lambda _: self.level)
         )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from flotta_cluster.features import Feature
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.mirror_pb2 import Progress, Step
 from flotta_proto.kvdb import coordinator_pb2
@@ -19,7 +18,6 @@ class Node(Setup):
 
     def __init__(self, *, copy: int = 1, **limits: Any) -> None:
         super().__init__(**limits)
-        self.level = Feature.MIRRORS.level
         self.machine = self.groups.machine
         self.follow(copy)
 

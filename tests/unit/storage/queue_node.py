@@ -4,7 +4,6 @@ import itertools
 
 import pytest
 from flotta_cluster.ranges import after_prefix
-from flotta_consensus.levels import LEVEL
 from flotta_proto.flotta import cross_shard_pb2 as cross
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.queues_pb2 import TakeRequest, TakeResponse
@@ -23,7 +22,7 @@ from tests.unit.storage.handler_setup import Setup
 class QueueNode(Setup):
     def __init__(self):
         super().__init__(requests_max=4, bytes_max=64 << 20, table="g1")
-        self.level, self.shards.limits, self.due, self.numbers = LEVEL, Limits(), [], itertools.count()
+        self.shards.limits, self.due, self.numbers = Limits(), [], itertools.count()
         self.replica = self.replicas.of_group(100)
         self.replicas.begin_history(self.replica)
         self.replica.machine.watch_row(keys.LEDGER_KEY, lambda: self.replicas.ledger_changed(100))

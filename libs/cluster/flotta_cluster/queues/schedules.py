@@ -128,13 +128,6 @@ def with_error(value: bytes, written_ms: int, error: str) -> Schedule | None:
     return fields
 
 
-def forbids_overlap(value: bytes) -> bool:
-    try:
-        return _decode(value).no_overlap
-    except ScheduleError:
-        return False
-
-
 def write_txn(key: bytes, version: int, schedule: Schedule) -> Txn:
     """The transaction that stores a schedule unless its row has changed.
 

@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 from flotta_proto.flotta import storage_pb2 as pb
 
-from flotta_cluster.features import Feature
 from flotta_cluster.permissions import Right
 
 
@@ -34,7 +33,6 @@ class RequestKind(NamedTuple):
     at_lock: AtLock
     is_write: bool = False  # without a request id, never sent again once a node may have done it
     waits_at_node: bool = False  # may wait at the node until the caller's deadline, not for one attempt only
-    feature: Feature | None = None  # all replicas must know it, or they would stop at the request's log entries
 
 
 KEYS: Final = "keys"
@@ -48,14 +46,12 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.SCAN_EXTENDED: RequestKind(SCANS, Right.READ, AtLock.WAITS),
     pb.SCAN_SHARDS: RequestKind(SCANS, Right.READ, AtLock.WAITS),
     pb.SCAN_SHARDS_EXTENDED: RequestKind(SCANS, Right.READ, AtLock.WAITS),
-    pb.TXN: RequestKind("transactions", Right.WRITE, AtLock.WAITS, is_write=True, feature=Feature.TRANSACTIONS),
-    pb.READ_TXN: RequestKind("transactions", Right.READ, AtLock.WAITS, feature=Feature.TRANSACTIONS),
-    pb.CALL: RequestKind("calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_at_node=True, feature=Feature.CALLS),
-    pb.CALL_MANY: RequestKind(
-        "calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_at_node=True, feature=Feature.CALLS
-    ),
-    pb.TAKE: RequestKind("takes", Right.WRITE, AtLock.SKIPS, is_write=True, waits_at_node=True, feature=Feature.QUEUES),
-    pb.CLEAR: RequestKind("clears", Right.WRITE, AtLock.WAITS, is_write=True, feature=Feature.CLEARS),
+    pb.TXN: RequestKind("transactions", Right.WRITE, AtLock.WAITS, is_write=True),
+    pb.READ_TXN: RequestKind("transactions", Right.READ, AtLock.WAITS),
+    pb.CALL: RequestKind("calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_at_node=True),
+    pb.CALL_MANY: RequestKind("calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_at_node=True),
+    pb.TAKE: RequestKind("takes", Right.WRITE, AtLock.SKIPS, is_write=True, waits_at_node=True),
+    pb.CLEAR: RequestKind("clears", Right.WRITE, AtLock.WAITS, is_write=True),
     pb.QUEUE_STATS: RequestKind("queue stats", Right.READ, AtLock.WAITS_FOR_ALL),
     pb.OPEN_VIEW: RequestKind("views", Right.READ, AtLock.WAITS_FOR_ALL),
     pb.SCAN_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
@@ -63,25 +59,23 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.SCAN_EXTENDED_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
     pb.CLOSE_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
     # Not `is_write`: a repetition changes nothing. Transactions across shards are refused in namespaces.
-    pb.LOCK: RequestKind("locks", Right.WRITE, AtLock.PASSES, feature=Feature.TRANSACTIONS),
+    pb.LOCK: RequestKind("locks", Right.WRITE, AtLock.PASSES),
     pb.CHANGES: RequestKind("watches", Right.READ, AtLock.WAITS_FOR_ALL, waits_at_node=True),
     # Not `is_write`, as for LOCK.
-    pb.MIRROR: RequestKind("mirrors", Right.ADMIN, AtLock.IS_REFUSED, feature=Feature.MIRRORS),
+    pb.MIRROR: RequestKind("mirrors", Right.ADMIN, AtLock.IS_REFUSED),
     pb.TERMS: RequestKind("terms", Right.READ, AtLock.PASSES),
     pb.KEEP_ROWS: RequestKind("kept rows", Right.ADMIN, AtLock.PASSES),  # not `is_write`, as for LOCK
     # The records contain the results of others' requests.
     pb.EXPORT_IDS: RequestKind("request ids", Right.ADMIN, AtLock.PASSES),
-    pb.IMPORT_IDS: RequestKind("request ids", Right.ADMIN, AtLock.PASSES, feature=Feature.IMPORTED_IDS),
+    pb.IMPORT_IDS: RequestKind("request ids", Right.ADMIN, AtLock.PASSES),
     pb.RENEW_PART: RequestKind("parts", Right.WRITE, AtLock.PASSES),
     # A part without writes needs only READ (`GatewayCall.right`). A retried prepare or finish changes nothing.
-    pb.PREPARE: RequestKind("parts", Right.WRITE, AtLock.REPORTS, feature=Feature.CROSS_SHARD),
-    pb.DECIDE: RequestKind("parts", Right.WRITE, AtLock.REPORTS, is_write=True, feature=Feature.CROSS_SHARD),
-    pb.DECIDE_KEYED: RequestKind("parts", Right.WRITE, AtLock.REPORTS, is_write=True, feature=Feature.WAITING_PARTS),
-    pb.PREPARE_QUERIED: RequestKind("parts", Right.WRITE, AtLock.REPORTS, feature=Feature.TRANSACTION_QUERIES),
-    pb.DECIDE_QUERIED: RequestKind(
-        "parts", Right.WRITE, AtLock.REPORTS, is_write=True, feature=Feature.TRANSACTION_QUERIES
-    ),
+    pb.PREPARE: RequestKind("parts", Right.WRITE, AtLock.REPORTS),
+    pb.DECIDE: RequestKind("parts", Right.WRITE, AtLock.REPORTS, is_write=True),
+    pb.DECIDE_KEYED: RequestKind("parts", Right.WRITE, AtLock.REPORTS, is_write=True),
+    pb.PREPARE_QUERIED: RequestKind("parts", Right.WRITE, AtLock.REPORTS),
+    pb.DECIDE_QUERIED: RequestKind("parts", Right.WRITE, AtLock.REPORTS, is_write=True),
     pb.RESERVE: RequestKind("reservations", Right.WRITE, AtLock.WAITS, waits_at_node=True),
-    pb.FINISH: RequestKind("parts", Right.WRITE, AtLock.PASSES, feature=Feature.CROSS_SHARD),
+    pb.FINISH: RequestKind("parts", Right.WRITE, AtLock.PASSES),
     pb.CONFIRM_VIEW: RequestKind("views", Right.READ, AtLock.IS_REFUSED),
 }

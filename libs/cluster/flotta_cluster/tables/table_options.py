@@ -14,7 +14,6 @@ from flotta_proto.kvdb.coordinator_pb2 import TableOptions
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
-from flotta_cluster.features import Feature
 from flotta_cluster.hashing import has_tags
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 
@@ -26,25 +25,18 @@ class TableOption(NamedTuple):
     """The declaration of one table option."""
 
     kind: type  # bool, int or str
-    feature: Feature
+    level: int  # the release level that added it
     label: str  # for lists of tables; {} is the value
-    needs_nodes: bool = True  # storage nodes need that level too, not only coordinators
     at_creation: bool = True  # a new table can have it
     moves: bool = True  # a planned promotion copies it from the source to the mirror
     maximum: int = (1 << 63) - 1  # of an int
 
-    @property
-    def level(self) -> int:
-        return self.feature.level
-
 
 OPTIONS: Final = {
-    "grow": TableOption(bool, Feature.GROWING_TABLES, "grow"),
-    "leader_zone": TableOption(str, Feature.LEADER_ZONES, "leader zone {}", needs_nodes=False, moves=False),
-    "read_only": TableOption(bool, Feature.TABLE_OPTIONS, "read-only", at_creation=False, moves=False),
-    "value_bytes_max": TableOption(
-        int, Feature.TABLE_OPTIONS, "values up to {} bytes", at_creation=False, maximum=VALUE_BYTES_MAX
-    ),
+    "grow": TableOption(bool, 17, "grow"),
+    "leader_zone": TableOption(str, 21, "leader zone {}", moves=False),
+    "read_only": TableOption(bool, 4, "read-only", at_creation=False, moves=False),
+    "value_bytes_max": TableOption(int, 4, "values up to {} bytes", at_creation=False, maximum=VALUE_BYTES_MAX),
 }
 
 

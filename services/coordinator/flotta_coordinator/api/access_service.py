@@ -15,7 +15,6 @@ from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, NotFound, RateLimited
-from flotta_cluster.features import Feature
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_proto.flotta import access_pb2_grpc, cluster_pb2
@@ -23,9 +22,6 @@ from flotta_runtime.beats import until_beat_s
 
 from flotta_coordinator import wire
 from flotta_coordinator.api.tables_service import (
-    check_coordinators,
-    check_nodes,
-    living_nodes,
     wait_for_nodes_to_follow,
 )
 from flotta_coordinator.core.commands import ClusterCommand, access_commands
@@ -184,9 +180,6 @@ class AccessService(access_pb2_grpc.AccessServicer):
     async def _submit(self, name: str, command: ClusterCommand, context: Context) -> pb.ChangeReply:
         member = self._member
         await member.ready_session()
-        check_coordinators(member, Feature.CREDENTIALS)
-        if name == ANONYMOUS:
-            check_nodes(member, living_nodes(await member.fresh(context)), Feature.CREDENTIALS)
         done = reply_of(await member.pipeline.submit(command))
         if name == ANONYMOUS:
             await wait_for_nodes_to_follow(member, ALL_TABLES, done, context)

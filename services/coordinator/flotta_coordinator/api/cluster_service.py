@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from flotta_cluster.errors import NotFound
-from flotta_cluster.features import FLOOR, Feature, below_floor_message
+from flotta_cluster.features import FLOOR, below_floor_message
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.findings import note_of
 from flotta_cluster.health.kinds import Topic, topic_of, travels_as_advice
@@ -126,8 +126,8 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         session.indexes.take(node.node_id, request.indexes)
         session.rule_waits.take(request.rules)
         self._take_links(LinkEnd(node.node_id, node.address), request)
-        place = wire.place(request, self._member.level())
-        planned = request.planned_restart and self._member.level() >= Feature.PLANNED_RESTARTS.level
+        place = wire.place(request)
+        planned = request.planned_restart
         if await self._member.leadership.heard(node.node_id, wire.notices(request.notices), place, planned=planned):
             self._address_probe.new_address()
         await self._take_reports(node, request.reports)

@@ -7,13 +7,10 @@ from collections.abc import Iterable
 from flotta_cluster.errors import InvalidArgument, NotFound, Unfinished
 from flotta_cluster.features import Feature
 from flotta_cluster.indexes.definitions import (
-    FIRST_EXTRACTION,
     SECOND_EXTRACTION,
     check_definition,
     check_index_name,
     has_extended_fields,
-    is_extended,
-    needs_second_extraction,
     satisfies,
     without_state,
 )
@@ -81,11 +78,9 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
         if known is not None and not known.error and satisfies(wire.index_definition(known), definition):
             definition = wire.index_definition(known)
         else:
-            definition.extraction = _extraction_for(member, definition)
+            definition.extraction = SECOND_EXTRACTION
         (spec,) = wire.index_specs([definition])
         command = CreateIndex(table.table_id, spec)
-        if not tables_service.is_done(member, command):
-            check_index_level(member, [definition])
         return pb.ChangeIndexResponse(map_version=reply_of(await member.pipeline.submit(command)).map_version)
 
     async def _declare(
@@ -116,10 +111,6 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
         return table
 
 
-def check_index_level(member: CoordinatorMember, indexes: Iterable[IndexDefinition]) -> None:
-    _check_feature(member, Feature.EXTENDED_INDEXES if needs_second_extraction(indexes) else Feature.INDEXES)
-
-
 def omit_unusable_options(member: CoordinatorMember, indexes: Iterable[IndexDefinition]) -> None:
     """Clears `skips_invalid` during an upgrade. That is safe: without it, a query that could miss a row raises."""
     if member.level() < Feature.DECLARED_INDEXES.level:
@@ -131,18 +122,6 @@ def _check_feature(member: CoordinatorMember, feature: Feature) -> None:
     """The planner may move a shard to any node, so all must have the feature."""
     tables_service.check_coordinators(member, feature)
     tables_service.check_nodes(member, tables_service.living_nodes(member.store.state()), feature)
-
-
-def _extraction_for(member: CoordinatorMember, definition: IndexDefinition) -> int:
-    """The first while the cluster is being upgraded, if it can serve the definition.
-
-    An older node counts even while it is down, because its shards could not build the index. A running node that has
-    not reported its level yet makes `check_index_level` ask for a retry.
-    """
-    reported = member.leadership.require().level_reports
-    levels = [reported[node_id].known for node_id in member.store.state().nodes if node_id in reported]
-    is_upgraded = min([member.level(), *levels]) >= Feature.EXTENDED_INDEXES.level
-    return SECOND_EXTRACTION if is_upgraded or is_extended(definition) else FIRST_EXTRACTION
 
 
 def has_restored_indexes(state: ClusterState) -> bool:

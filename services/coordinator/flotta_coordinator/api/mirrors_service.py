@@ -11,9 +11,7 @@ from typing import Final
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, Unavailable
-from flotta_cluster.features import Feature
 from flotta_cluster.health.mirror_reports import SILENCE
-from flotta_cluster.permissions import Right
 from flotta_cluster.tables.table_options import (
     decode_options,
     moving_options,
@@ -23,16 +21,12 @@ from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta import mirror_pb2_grpc
 
 from flotta_coordinator import wire
-from flotta_coordinator.api.indexes_service import check_index_level, omit_unusable_options
+from flotta_coordinator.api.indexes_service import omit_unusable_options
 from flotta_coordinator.api.space_check import reserve_space
 from flotta_coordinator.api.tables_service import (
     ANSWER_MS,
     LOOK_AGAIN_MS,
-    check_coordinators,
-    check_nodes,
-    check_option_levels,
     is_done,
-    living_nodes,
     wait_for_leaders,
     wait_for_nodes_to_follow,
     wait_for_writes_to_stop,
@@ -79,7 +73,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
     @at_leader()
     async def Limit(self, request: pb.LimitMirrorRequest, context: Context) -> pb.MirrorResponse:
         command = mirror_commands.LimitMirror(request.table_id, request.anonymous)
-        return _answer(await self._submit(command, Feature.MIRROR_PERMISSIONS))
+        return _answer(await self._submit(command))
 
     @at_leader()
     async def SetIndexes(self, request: pb.SetMirrorIndexesRequest, context: Context) -> pb.MirrorResponse:
@@ -95,7 +89,6 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         command = MirrorIndexes(request.table_id, wire.index_specs(request.indexes))
         if not is_done(self._member, command):
             _check_not_stopped(self._member.store.state(), request.table_id)
-            check_index_level(self._member, request.indexes)
         return _answer(await self._submit(command))
 
     async def _create(self, request: pb.CreateMirrorRequest, context: Context) -> pb.CreateMirrorResponse:
@@ -103,17 +96,10 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         source = request.source
         await member.ready_session()
         anonymous = source.anonymous if source.HasField("anonymous") else None
-        if anonymous == Right.ADMIN and member.level() < Feature.MIRROR_PERMISSIONS.level:
-            anonymous = None  # there is nothing to limit, so the mirror need not wait for the upgrade
         command = mirror_commands.CreateMirror(
             request.cluster_id, source.table_id, source.name, source.num_shards, self._replicas, anonymous=anonymous
         )
-        command = replace(command, source_uid=self._uid_to_log(source.uid))
-        if not is_done(member, command):
-            check_coordinators(member, Feature.MIRRORS)
-            if anonymous is not None:
-                check_coordinators(member, Feature.MIRROR_PERMISSIONS)
-            check_nodes(member, living_nodes(member.store.state()), Feature.MIRRORS)
+        command = replace(command, source_uid=source.uid)
         sizes = {source.name: request.file_bytes}
         with reserve_space(member, command, "the copy", lambda state: table_needs(state, sizes)):
             done = reply_of(await submit_with_nodes(member, command, context))
@@ -134,16 +120,14 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         table = state.tables.get(request.table_id)
         if table is None:
             raise NotFound(f"there is no table {request.table_id[:200]!r}")
-        check_coordinators(member, Feature.REJOINS)
-        check_nodes(member, living_nodes(state), Feature.REJOINS)
         is_of_table = (source.takeover.cluster_id, source.takeover.table_id) == (state.cluster_id, table.table_id)
         command = mirror_commands.RejoinMirror(
             *(table.table_id, request.cluster_id, source.table_id, source.num_shards),
             anonymous=source.anonymous if source.HasField("anonymous") else None,
             moved_at=source.takeover.moved_at if is_of_table else 0,
             confirmed=request.confirmed,
-            source_uid=self._uid_to_log(source.uid),
-            orders_copy=request.confirmed and member.level() >= Feature.ORDERED_REJOINS.level,
+            source_uid=source.uid,
+            orders_copy=request.confirmed,
         )
         if request.confirmed and table.mirror is None:
             command = await self._stop_writes(table, command, context)
@@ -185,19 +169,18 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         is_resharding = request.copy and request.num_shards and not request.source_id
         if is_resharding and _is_late(request, await self._member.fresh(context)):
             return pb.MirrorResponse(message="the shards of the mirror have changed, or are about to")
-        if request.follows_split and self._member.level() >= Feature.MIRRORED_SPLITS.level:
+        if request.follows_split:
             split = mirror_commands.SplitMirror(request.table_id, request.num_shards, request.copy)
             return _answer(await self._submit(split))
         if request.by_operator:
             self._check_cluster(request.table_id, await self._member.fresh(context))
         copied = Copied.ALL if request.whole else await self._copied(request.table_id, context)
-        if self._member.level() >= Feature.MIRROR_GUARDS.level:
-            # Only gateways name the copy that they know without being operators. A new source has other rows anyway.
-            guarded = bool(request.copy) and not request.by_operator and not request.source_id
-            command = replace(command, guarded=guarded, copied_before=Copied.SOME if copied is None else copied)
-        if self._member.level() >= Feature.KEPT_TABLES.level:
-            command = replace(command, replaces=bool(request.source_id), notes_unguarded=True)
-            command = replace(command, source_uid=self._uid_to_log(request.source_uid))
+        # Only gateways name the copy that they know without being operators. A new source has other rows anyway.
+        guarded = bool(request.copy) and not request.by_operator and not request.source_id
+        command = replace(command, guarded=guarded, copied_before=Copied.SOME if copied is None else copied)
+        command = replace(
+            command, replaces=bool(request.source_id), notes_unguarded=True, source_uid=request.source_uid
+        )
         done = await self._submit(command)
         await wait_for_nodes_to_follow(self._member, request.table_id, done, context)
         return _answer(done)
@@ -209,12 +192,8 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         if not request.unsafe:
             self._check_source(request.name, await self._member.fresh(context))
             _check_indexes_built(self._member, self._member.store.state().table_named(request.name))
-        level = self._member.level()
         command = mirror_commands.PromoteMirror(
-            request.name,
-            request.unsafe,
-            cancellable=level >= Feature.CANCELLABLE_PROMOTIONS.level,
-            during_split=request.unsafe and level >= Feature.MIRRORED_SPLITS.level,
+            request.name, request.unsafe, cancellable=True, during_split=request.unsafe
         )
         return _answer(await self._submit(command))
 
@@ -228,56 +207,50 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
 
     async def _commit(self, request: pb.CommitMirrorRequest) -> pb.MirrorResponse:
         await self._member.ready_session()
-        moved_at = request.moved_at if self._member.level() >= Feature.REJOINS.level else 0
         options = without_defaults(decode_options(request.options))
         if staying := sorted(options.keys() - moving_options(options).keys()):
             raise InvalidArgument(f"options: {staying[0]} does not move with a table")
-        check_option_levels(self._member, options, above=Feature.MOVED_OPTIONS.level)
-        if self._member.level() < Feature.MOVED_OPTIONS.level:
-            options = {}
-        command = mirror_commands.CommitMirror(request.table_id, request.began, moved_at, **options)
+        command = mirror_commands.CommitMirror(request.table_id, request.began, request.moved_at, **options)
         _check_indexes_built(self._member, self._member.store.state().tables.get(request.table_id))
         if not request.has_request_ids and not is_done(self._member, command):
             raise PreconditionFailed(OLD_GATEWAY, ErrorInfo(ErrorReason.UPGRADE_REQUIRED))
-        return _answer(await self._submit(command, Feature.CANCELLABLE_PROMOTIONS))
+        return _answer(await self._submit(command))
 
     @at_leader()
     async def Cancel(self, request: pb.MirrorRequest, context: Context) -> pb.MirrorResponse:
-        return _answer(
-            await self._submit(mirror_commands.CancelMirror(request.table_id), Feature.CANCELLABLE_PROMOTIONS)
-        )
+        return _answer(await self._submit(mirror_commands.CancelMirror(request.table_id)))
 
     @at_leader()
     async def Drop(self, request: pb.DropMirrorRequest, context: Context) -> pb.MirrorResponse:
         command = mirror_commands.DropMirror(request.table_id, request.cluster_id, request.source_id)
-        return _answer(await self._submit(command, Feature.CANCELLABLE_PROMOTIONS))
+        return _answer(await self._submit(command))
 
     @at_leader()
     async def SetAside(self, request: pb.SetAsideRequest, context: Context) -> pb.MirrorResponse:
         mirror = request.mirror
         source = (mirror.cluster_id, mirror.source_id)
         command = mirror_commands.SetAsideMirror(mirror.table_id, *source, request.keep_ms, request.revision)
-        return _answer(await self._submit(command, Feature.KEPT_TABLES))
+        return _answer(await self._submit(command))
 
     @at_leader()
     async def KeepRows(self, request: pb.KeepRowsRequest, context: Context) -> pb.CreateMirrorResponse:
         member = self._member
         command = mirror_commands.KeepRows(request.table_id, request.copy, request.keep_ms, request.replaced)
-        done = await self._submit(command, Feature.KEPT_TABLES)
+        done = await self._submit(command)
         table = kept_for_copy(member.store.state(), request.table_id, request.copy, replaced=request.replaced)
         made = await wait_for_leaders(member, table, "the kept table", done.message, context)
         return pb.CreateMirrorResponse(table_id=made.table.table_id, map_version=made.map_version)
 
     @at_leader()
     async def Restore(self, request: pb.RestoreKeptRequest, context: Context) -> pb.MirrorResponse:
-        done = await self._submit(mirror_commands.RestoreKept(request.table_id, request.name), Feature.KEPT_TABLES)
+        done = await self._submit(mirror_commands.RestoreKept(request.table_id, request.name))
         await wait_for_nodes_to_follow(self._member, request.table_id, done, context)
         return _answer(done)
 
     @at_leader()
     async def NoteSource(self, request: pb.NoteSourceRequest, context: Context) -> pb.MirrorResponse:
         command = wire.record_of(mirror_commands.NoteSource, request)
-        return _answer(await self._submit(command, Feature.NAMED_HISTORY))
+        return _answer(await self._submit(command))
 
     @at_leader()
     async def Finish(self, request: pb.MirrorRequest, context: Context) -> pb.MirrorResponse:
@@ -297,15 +270,9 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         await self._member.ready_session()
         return self._reported(await self._member.fresh(context))
 
-    async def _submit(self, command: ClusterCommand, feature: Feature = Feature.MIRRORS) -> Reply:
+    async def _submit(self, command: ClusterCommand) -> Reply:
         await self._member.ready_session()
-        if not is_done(self._member, command):
-            check_coordinators(self._member, feature)
         return reply_of(await self._member.pipeline.submit(command))
-
-    def _uid_to_log(self, uid: int) -> int:
-        """0 beside an older coordinator. Gateways record the uid after the upgrade then."""
-        return uid if self._member.level() >= Feature.NAMED_HISTORY.level else 0
 
     async def _check_whole(self, request: pb.PromoteMirrorRequest, context: Context) -> None:
         """Refuse to promote a mirror that never had all rows of its source. One without any rows may be promoted

@@ -9,26 +9,17 @@ import contextlib
 from typing import Any
 
 from flotta_cluster.errors import Unavailable, Unfinished
-from flotta_cluster.features import Feature
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.permissions import ALL_TABLES
-from flotta_cluster.tables.namespaces import is_of_namespace
-from flotta_cluster.tables.table_options import decode_options, without_defaults
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.flotta import operator_pb2_grpc
 from google.protobuf.message import Message
 
 from flotta_coordinator import wire
 from flotta_coordinator.api import split_switch
-from flotta_coordinator.api.indexes_service import check_index_level, has_restored_indexes, omit_unusable_options
+from flotta_coordinator.api.indexes_service import has_restored_indexes, omit_unusable_options
 from flotta_coordinator.api.space_check import check_split_space, reserve_space
 from flotta_coordinator.api.tables_service import (
-    check_coordinators,
-    check_nodes,
-    check_option_levels,
-    check_receivers,
-    living_nodes,
-    nodes_of_table,
     wait_for_nodes_to_follow,
 )
 from flotta_coordinator.api.wait_for_nodes import submit_with_nodes
@@ -43,7 +34,6 @@ from flotta_coordinator.core.commands import (
 from flotta_coordinator.core.copy_space import file_bytes, merge_needs, split_needs, table_needs
 from flotta_coordinator.core.operation_progress import running_copy
 from flotta_coordinator.core.operations.operation_ends import end_of_silent
-from flotta_coordinator.core.placement import may_take_replicas
 from flotta_coordinator.core.results import Applied, CommandRejection, Result
 from flotta_coordinator.core.state import NodeStatus
 from flotta_coordinator.core.transitions import apply
@@ -99,8 +89,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     @at_leader()
     async def SetShardCount(self, request: pb.SetShardCountRequest, context: Context) -> pb.OrderResponse:
-        prepare = self._member.level() >= Feature.PREPARED_SPLITS.level
-        command = table_commands.SetShardCount(request.table, request.num_shards, prepare)
+        command = table_commands.SetShardCount(request.table, request.num_shards, prepare=True)
         state = self._member.store.state()
         session = self._member.leadership.session
         table = state.table_named(request.table)
@@ -123,10 +112,8 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
         return await self._submit(copy_commands.BeginCompaction(request.steps, self._lacks_default()))
 
     def _lacks_default(self) -> bool:
-        """The field `any_table` of a command, which only new releases know; so it is set only where it matters."""
-        return (
-            self._member.store.state().default_table is None and self._member.level() >= Feature.PLACEMENT_FIELDS.level
-        )
+        """The field `any_table` of a command."""
+        return self._member.store.state().default_table is None
 
     @at_leader()
     async def DrainNode(self, request: pb.DrainNodeRequest, context: Context) -> pb.OrderResponse:
@@ -146,7 +133,6 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     async def SetAllReplicationFactors(
         self, request: pb.SetReplicationFactorRequest, context: Context
     ) -> pb.OrderResponse:
-        check_coordinators(self._member, Feature.ALL_FACTORS)
         return await self._submit(table_commands.SetAllReplicationFactors(request.replication_factor))
 
     @at_leader()
@@ -155,11 +141,6 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     @at_leader()
     async def DropLostTable(self, request: pb.DropLostTableRequest, context: Context) -> pb.OrderResponse:
-        check_coordinators(self._member, Feature.LOST_TABLES)
-        if request.table_id == DEFAULT_TABLE:
-            check_nodes(
-                self._member, living_nodes(self._member.store.state()), Feature.RESTORES, "drops of lost tables"
-            )
         return await self._submit_unsafe(table_commands.DropLostTable, request, context)
 
     async def _submit_unsafe(
@@ -171,8 +152,6 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
         state = member.store.state()
         unsure = member.planner_loop.changed_lately(state, after_ms)
         lost = [node.node_id for node in state.nodes.values() if node.status is NodeStatus.DEAD]
-        if member.level() < Feature.PLACEMENT_FIELDS.level:
-            lost = []
         by_leader = {"unsure": unsure, "lost": tuple(node_id for node_id in lost if node_id not in unsure)}
         command = wire.record_of(kind, request, lost_after_ms=after_ms, **by_leader)
         if not request.dry_run:
@@ -196,8 +175,6 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     @at_leader()
     async def BeginCopy(self, request: pb.BeginCopyRequest, context: Context) -> pb.OrderResponse:
-        if request.beside:
-            check_coordinators(self._member, Feature.RESTORED_TABLES)
         command = copy_commands.BeginCopy(request.restore, request.directory, request.beside)
         await self._end_silent_copy(command)
         return await (self._submit_with_nodes(command, context) if request.restore else self._submit(command))
@@ -225,22 +202,17 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     async def CreateTablesForRestore(
         self, request: pb.CreateTablesForRestoreRequest, context: Context
     ) -> pb.OrderResponse:
-        check_coordinators(self._member, Feature.RESTORED_TABLES)
         return await self._create_for_restore(request, context, tags=False)
 
     @at_leader()
     async def CreateTablesWithTagsForRestore(
         self, request: pb.CreateTablesForRestoreRequest, context: Context
     ) -> pb.OrderResponse:
-        check_coordinators(self._member, Feature.TAGS)
         return await self._create_for_restore(request, context, tags=True)
 
     async def _create_for_restore(
         self, request: pb.CreateTablesForRestoreRequest, context: Context, *, tags: bool
     ) -> pb.OrderResponse:
-        if any(is_of_namespace(table.name) for table in request.tables):
-            check_coordinators(self._member, Feature.NAMESPACES)
-        check_receivers(self._member, tags=tags)
         tables = tuple(
             copy_commands.TableForRestore(table.name, table.num_shards, table.replication_factor, tags and table.tags)
             for table in request.tables
@@ -255,10 +227,9 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
         await self._member.ready_session()
         state = await self._member.fresh(context)
         level = self._member.level()
-        available = level >= Feature.RESTORES.level
         return pb.ListUnfinishedResponse(
             tables=wire.unfinished(state),
-            available=available,
+            available=True,
             keeps_grow=True,
             keeps_leader_zone=True,
             level=level,
@@ -267,8 +238,6 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     @at_leader()
     async def HoldDefault(self, request: pb.HoldDefaultRequest, context: Context) -> pb.OrderResponse:
-        check_coordinators(self._member, Feature.RESTORES)
-        self._check_replaces_default()
         result = refuse_bad_argument(await self._member.pipeline.submit(copy_commands.HoldDefault(request.number)))
         if isinstance(result, Applied):
             await wait_for_nodes_to_follow(self._member, DEFAULT_TABLE, result.reply, context)
@@ -276,16 +245,8 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     @at_leader()
     async def RestoreTables(self, request: pb.RestoreTablesRequest, context: Context) -> pb.OrderResponse:
-        check_coordinators(self._member, Feature.RESTORES)
         for table in request.tables:
-            check_option_levels(self._member, without_defaults(decode_options(table.options)))
-            if table.indexes:
-                check_index_level(self._member, table.indexes)
-                omit_unusable_options(self._member, table.indexes)
-        receivers = filter(may_take_replicas, self._member.store.state().nodes.values())
-        check_nodes(self._member, receivers, Feature.CREDENTIALS)  # some tables may be closed
-        if self._member.level() < Feature.TABLE_ORIGINS.level:
-            request.ClearField("saved_ms")
+            omit_unusable_options(self._member, table.indexes)
         command = wire.restore_tables(request)
         sizes = {table.name: table.file_bytes for table in request.tables}
         with reserve_space(self._member, command, "the restore", lambda state: table_needs(state, sizes)):
@@ -293,7 +254,6 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     @at_leader()
     async def FinishRestore(self, request: pb.FinishRestoreRequest, context: Context) -> pb.OrderResponse:
-        check_coordinators(self._member, Feature.RESTORES)
         # Rows are indexed as they arrive, so this is short. A stalled build must not keep the table from taking writes.
         await self._member.wait_until(has_restored_indexes, time_left_ms(context) // 2)
         command = copy_commands.FinishRestore(request.number, request.outcome)
@@ -307,17 +267,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     @at_leader()
     async def AbandonRestore(self, request: pb.AbandonRestoreRequest, context: Context) -> pb.OrderResponse:
-        check_coordinators(self._member, Feature.RESTORES)
-        if DEFAULT_TABLE in request.table_ids:
-            self._check_replaces_default()
         return await self._submit(copy_commands.AbandonRestore(tuple(request.table_ids)))
-
-    def _check_replaces_default(self) -> None:
-        """Nodes of earlier releases cannot lead shards that replace others."""
-        state = self._member.store.state()
-        there = {node.node_id for node in filter(may_take_replicas, state.nodes.values())}
-        there |= {node_id for node_id in nodes_of_table(state, DEFAULT_TABLE) if node_id in state.nodes}
-        check_nodes(self._member, (state.nodes[node_id] for node_id in sorted(there)), Feature.RESTORES)
 
     async def _submit(self, command: ClusterCommand) -> pb.OrderResponse:
         return self._answer(refuse_bad_argument(await self._member.pipeline.submit(command)))

@@ -31,8 +31,7 @@ async def take_readiness(member: CoordinatorMember, node_id: str, reports: Itera
     # A state of a later release counts as not ready.
     known = (report for report in reports if report.state in SplitReadiness.State.values())
     copies = {report.first_child_group: ReplicaCopy(CopyState(report.state), report.rows) for report in known}
-    report = session.level_reports.get(node_id)
-    session.splits[node_id] = NodeReadiness(report.known if report else 0, copies)
+    session.splits[node_id] = NodeReadiness(copies)
     for number, preparation in preparations(member, member.store.state()).items():
         if preparation.is_ready:
             await member.pipeline.submit(SwitchSplit(number))  # refused if another heartbeat came first

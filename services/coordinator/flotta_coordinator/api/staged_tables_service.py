@@ -4,15 +4,10 @@ one, filled, and gets its name. Restores by the admin service do not use it."""
 from __future__ import annotations
 
 from flotta_cluster.errors import Unfinished
-from flotta_cluster.features import Feature
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta import tables_pb2_grpc
 
 from flotta_coordinator.api.tables_service import (
-    check_coordinators,
-    check_receivers,
-    is_done,
-    replicas_to_log,
     wait_for_free_name,
     wait_for_leaders,
 )
@@ -34,13 +29,8 @@ class StagedTablesService(TableCreatingService, tables_pb2_grpc.StagedTablesServ
     @at_leader()
     async def Stage(self, request: pb.StageTableRequest, context: Context) -> pb.CreateTableResponse:
         member = self._member
-        replicas = replicas_to_log(member, self._replicas)
-        command = table_commands.StageTable(request.name, request.token, request.revision, replicas)
+        command = table_commands.StageTable(request.name, request.token, request.revision, self._replicas)
         await member.ready_session()
-        if not is_done(member, command):
-            check_coordinators(self._member, Feature.STAGED_TABLES)
-            old = member.store.state().table_named(request.name)
-            check_receivers(member, tags=old is not None and old.tags)
         done = reply_of(await member.pipeline.submit(command)).message
         return await wait_for_leaders(member, staged(member.store.state(), request.name), request.name, done, context)
 
@@ -49,8 +39,6 @@ class StagedTablesService(TableCreatingService, tables_pb2_grpc.StagedTablesServ
         member = self._member
         command = table_commands.ReplaceTable(request.table_id)
         await member.ready_session()
-        if not is_done(member, command):
-            check_coordinators(self._member, Feature.STAGED_TABLES)
         table = (await member.fresh(context)).tables.get(request.table_id)
         if table is not None and member.store.state().table_named(table.stands_for) is None:
             await wait_for_free_name(member, table.stands_for, context)  # an operator may just have dropped it
@@ -67,7 +55,5 @@ class StagedTablesService(TableCreatingService, tables_pb2_grpc.StagedTablesServ
         member = self._member
         command = table_commands.UnstageTable(request.table_id)
         await member.ready_session()
-        if not is_done(member, command):
-            check_coordinators(member, Feature.STAGED_TABLES)
         done = reply_of(await member.pipeline.submit(command))
         return pb.StagedTableResponse(map_version=done.map_version)

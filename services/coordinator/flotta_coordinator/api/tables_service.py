@@ -22,7 +22,6 @@ from flotta_cluster.hashing import shard_name
 from flotta_cluster.permissions import ALL_TABLES
 from flotta_cluster.tables.table_options import (
     OPTIONS,
-    OptionValues,
     decode_options,
     encode_options,
     moving_options,
@@ -37,7 +36,6 @@ from flotta_coordinator.core.automatic_splits import running_split
 from flotta_coordinator.core.commands import ClusterCommand, table_commands
 from flotta_coordinator.core.commands.operation_commands import CancelOperation
 from flotta_coordinator.core.messages import name_some
-from flotta_coordinator.core.placement import may_take_replicas
 from flotta_coordinator.core.results import Applied, Reply
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, Shard, ShardPhase, Table
 from flotta_coordinator.core.tables.logged_rules import RuleWait
@@ -98,17 +96,8 @@ class TablesService(TableCreatingService, tables_pb2_grpc.TablesServicer):
             table.num_shards = GROWING_SHARDS
         size = (table.num_shards or 1, table.replication_factor or self._replicas)
         command = table_commands.CreateTable(name, *size, table.token, tags, **options)
-        state = member.store.state()
-        is_taken = bool(state.tables_named(name))
-        if not (is_taken and is_done(member, command)):
-            check_option_levels(member, options)
-            if tags:
-                check_coordinators(member, Feature.TAGS)
-            elif not (state.former.groups or any(table.number for table in state.tables.values())):
-                check_coordinators(member, Feature.TABLES)
-            check_receivers(member, tags=tags)
-            if is_taken:
-                await wait_for_free_name(member, name, context)
+        if member.store.state().tables_named(name) and not is_done(member, command):
+            await wait_for_free_name(member, name, context)
         done = reply_of(await member.pipeline.submit(command))
         created = await wait_for_leaders(member, member.store.state().table_named(name), name, done.message, context)
         if command.grow:
@@ -144,13 +133,10 @@ class TablesService(TableCreatingService, tables_pb2_grpc.TablesServicer):
         table = state.table_named(request.name)
         if table is None:
             raise NotFound(f"there is no table {request.name[:200]!r}")
-        moved_to = request.moved_to if member.level() >= Feature.CANCELLABLE_PROMOTIONS.level else ""
-        dated = bool(moved_to) and member.level() >= Feature.REJOINS.level
-        command = replace(table_commands.SetTableOptions(table.table_id, None, None, moved_to, dated), **options)
-        if not is_done(member, command):
-            check_option_levels(member, options)
-            check_coordinators(self._member, Feature.TABLE_OPTIONS)
-            check_nodes(member, living_nodes(state), Feature.TABLE_OPTIONS)
+        moved_to = request.moved_to
+        command = replace(
+            table_commands.SetTableOptions(table.table_id, None, None, moved_to, dated=bool(moved_to)), **options
+        )
         done = reply_of(await member.pipeline.submit(command))
         about_split = await self._cancel_automatic_split(table) if command.grow is False else ""
         if command.read_only:
@@ -250,54 +236,30 @@ async def _is_name_free(member: CoordinatorMember, name: str, timeout_ms: int) -
     return await member.wait_until(lambda state: not state.is_being_dropped(name), timeout_ms)
 
 
-def replicas_to_log(member: CoordinatorMember, wanted: int) -> int:
-    """The replication factor for a command that has this field only with `Feature.PLACEMENT_FIELDS`."""
-    return wanted if member.level() >= Feature.PLACEMENT_FIELDS.level else table_commands.REPLICAS_DEFAULT
-
-
 def is_done(member: CoordinatorMember, command: ClusterCommand) -> bool:
-    """Whether the command changes nothing, like a repeated create with the same token. Such a command is not logged, so
-    no release has to know it."""
+    """Whether the command changes nothing, like a repeated create with the same token. Such a command is not logged."""
     result = apply(member.store.state(), command, member.pipeline.now_ms())
     return isinstance(result, Applied) and not result.changed
 
 
-def check_coordinators(member: CoordinatorMember, feature: Feature, label: str = "") -> None:
+def check_coordinators(member: CoordinatorMember, feature: Feature) -> None:
     """Refuse a command that some coordinator could not read in its log."""
-    _check_level_in_use(member, feature, label)
+    _check_level_in_use(member, feature)
     if member.level() < feature.level:
-        text = f"some coordinators are stopped, or run a release without {label or feature.label}"
+        text = f"some coordinators are stopped, or run a release without {feature.label}"
         raise PreconditionFailed(
             f"{text}: start all of them, with a newer release", ErrorInfo(ErrorReason.UPGRADE_REQUIRED)
         )
 
 
-def _check_level_in_use(member: CoordinatorMember, feature: Feature, label: str) -> None:
+def _check_level_in_use(member: CoordinatorMember, feature: Feature) -> None:
     if member.stored_levels.is_waiting_for(feature):
-        raise PreconditionFailed(waits_for_finish(label or feature.label), ErrorInfo(ErrorReason.UPGRADE_REQUIRED))
+        raise PreconditionFailed(waits_for_finish(feature.label), ErrorInfo(ErrorReason.UPGRADE_REQUIRED))
 
 
-def check_option_levels(
-    member: CoordinatorMember, values: OptionValues, above: int = Feature.TABLE_OPTIONS.level
-) -> None:
-    """Refuse options newer than the level `above` until the cluster knows them. Clearing one needs no node."""
-    for name in sorted(values, key=lambda name: -OPTIONS[name].level):
-        option = OPTIONS[name]
-        if option.level > above:
-            check_coordinators(member, option.feature, f"the option {name}")
-            if option.needs_nodes and values[name]:
-                check_nodes(member, living_nodes(member.store.state()), option.feature, f"the option {name}")
-
-
-def check_receivers(member: CoordinatorMember, *, tags: bool) -> None:
-    """Refuse to create a table while a node that could get a replica does not know tables, or not those with tags."""
-    receivers = filter(may_take_replicas, member.store.state().nodes.values())
-    check_nodes(member, receivers, Feature.TAGS if tags else Feature.TABLES)
-
-
-def check_nodes(member: CoordinatorMember, nodes: Iterable[Node], feature: Feature, label: str = "") -> None:
+def check_nodes(member: CoordinatorMember, nodes: Iterable[Node], feature: Feature) -> None:
     """Refuse what one of these nodes does not know, or has not yet reported to know."""
-    _check_level_in_use(member, feature, label)
+    _check_level_in_use(member, feature)
     reports = member.leadership.require().level_reports
     for node in nodes:
         report = reports.get(node.node_id)
@@ -309,7 +271,7 @@ def check_nodes(member: CoordinatorMember, nodes: Iterable[Node], feature: Featu
             )
         if report.known < feature.level:
             raise PreconditionFailed(
-                f"{node.node_id} runs a release without {label or feature.label}: upgrade it first",
+                f"{node.node_id} runs a release without {feature.label}: upgrade it first",
                 ErrorInfo(ErrorReason.UPGRADE_REQUIRED),
             )
 

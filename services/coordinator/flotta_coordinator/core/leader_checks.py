@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.features import Feature
 
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.copy_commands import (
@@ -45,13 +44,13 @@ IsUnfit = Callable[[str], bool]
 
 
 def prepare_for_log(
-    state: ClusterState, command: ClusterCommand, doubt: Doubt, level: int, is_unfit: IsUnfit = lambda _: False
+    state: ClusterState, command: ClusterCommand, doubt: Doubt, is_unfit: IsUnfit = lambda _: False
 ) -> ClusterCommand | CommandRejection:
-    """The command to log, or why it is refused. Commands for new shards get the nodes to avoid, unless `level`
-    is too low; others that may need a node in doubt are refused. `level`: see `CoordinatorMember`."""
+    """The command to log, or why it is refused. Commands for new shards get the nodes to avoid; others that may need a
+    node in doubt are refused."""
     if isinstance(command, CreatesTables):
         avoid = _avoided(state, doubt, is_unfit)
-        return replace(command, avoid=avoid) if avoid and level >= Feature.PLACEMENT_FIELDS.level else command
+        return replace(command, avoid=avoid) if avoid else command
     for field, node_id in _receivers(state, command):
         reason = doubt(node_id)
         if reason:
@@ -63,16 +62,16 @@ def prepare_for_log(
                 reason=ErrorReason.NODE_INELIGIBLE,
             )
     is_retry = isinstance(command, InitShards) and state.default_table is not None
-    if isinstance(command, InitShards | AbandonRestore) and level >= Feature.AVOIDED_NODES.level and not is_retry:
+    if isinstance(command, InitShards | AbandonRestore) and not is_retry:
         avoid = _avoided(state, doubt, is_unfit)
         return replace(command, avoid=avoid) if avoid else command
     return command
 
 
-def with_seed(command: ClusterCommand, level: int, random_id: Callable[[], int]) -> ClusterCommand:
-    """The command with a seed for uids, if it gives tables any and every coordinator knows that field."""
+def with_seed(command: ClusterCommand, random_id: Callable[[], int]) -> ClusterCommand:
+    """The command with a seed for uids, if it gives tables any."""
     needs_seed = isinstance(command, CreatesTables | CreateTablesForRestore | IdentifyTables)
-    return replace(command, seed=random_id()) if needs_seed and level >= Feature.NAMED_HISTORY.level else command
+    return replace(command, seed=random_id()) if needs_seed else command
 
 
 def _avoided(state: ClusterState, doubt: Doubt, is_unfit: IsUnfit) -> tuple[str, ...]:

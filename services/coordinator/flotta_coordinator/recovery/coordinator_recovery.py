@@ -28,7 +28,6 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Channel, Channels, Dial
 from flotta_runtime.security.requested_by import REQUESTED_BY
 
-from flotta_coordinator.core.commands import with_coded_decisions, with_known_author
 from flotta_coordinator.core.commands.coordinator_commands import RecoverCoordinators
 from flotta_coordinator.core.recovery.coordinator_transitions import holder_of
 from flotta_coordinator.core.recovery.recovery_rules import (
@@ -209,9 +208,8 @@ class QuorumRecovery:
             request.seen_map_version,
             self._member.coordinators.after_recovery(),
             author=REQUESTED_BY.get(),
+            coded=True,
         )
-        level = self._member.level()
-        command = with_coded_decisions(with_known_author(command, level), level)
         entry = payload([command], self._member.pipeline.now_ms())
         fresh = replica_id(identity.node_num, sequence_of(mine.replica) + 1)
         self._log.warning(

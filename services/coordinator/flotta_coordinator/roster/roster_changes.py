@@ -11,7 +11,6 @@ from dataclasses import dataclass
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import PreconditionFailed, ServiceError
-from flotta_cluster.features import Feature
 from flotta_consensus.api import Members, node_of
 from flotta_consensus.groups import Groups, HostClosed
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
@@ -104,17 +103,10 @@ class RosterChanges:
                 raise PreconditionFailed(
                     f"add: machine {machine.name} is leaving the cluster", ErrorInfo(ErrorReason.NODE_DRAINING)
                 )
-        level = member.level()
-        if level < Feature.ROSTER_CHANGES.level:
-            raise PreconditionFailed(
-                f"a coordinator runs a release without {Feature.ROSTER_CHANGES.label}, or has never been in "
-                "contact: upgrade and start it first",
-                ErrorInfo(ErrorReason.UPGRADE_REQUIRED),
-            )
         if reason := why_services_are_too_old(state, member.leadership.require(), member.clock.monotonic_ms()):
             raise PreconditionFailed(reason, ErrorInfo(ErrorReason.UPGRADE_REQUIRED))
         voters = set(map(node_of, self.members().voters))
-        return begin_command(state, change.roster.members, change.target, change.answers, voters, level)
+        return begin_command(state, change.roster.members, change.target, change.answers, voters, member.level())
 
     async def _survey_target(self, roster: Roster, target: tuple[RosterMember, ...]) -> dict[str, Answer]:
         """A survey carries the internal token, so it omits addresses that no coordinator has reported as its own."""

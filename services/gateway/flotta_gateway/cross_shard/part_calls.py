@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import KvCode, duplicate_index
-from flotta_cluster.features import Feature
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.node_requests import add_trace
 from flotta_cluster.retry import MAY_HAVE_HAPPENED, Failure, Fate
@@ -129,7 +128,7 @@ def is_duplicate(failure: Failure) -> bool:
 def not_written(failure: Failure, *, has_queries: bool = False) -> Failure:
     """Return the failure of a step that cannot commit anything, as the client gets it."""
     if failure.unknown_kind:
-        feature = Feature.TRANSACTION_QUERIES.label if has_queries else "such transactions across shards"
+        feature = "queries in transactions" if has_queries else "such transactions across shards"
         text = f"storage node {failure.address} runs a release without {feature}: upgrade it first"
         return replace(
             failure, code=KvCode.PRECONDITION_FAILED, message=text, info=ErrorInfo(ErrorReason.UPGRADE_REQUIRED)

@@ -14,7 +14,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 
-from flotta_cluster.features import Feature
 from flotta_consensus.api import Committed, Outcome, Unknown
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.txn_pb2 import CommitResponse, Told
@@ -104,12 +103,6 @@ class Rounds:
         if not runnable or self._functions is None:
             return None, retries
         gate = self._shards.gate(replica, state)
-        if not gate.knows(Feature.CALLS):  # a node has joined since the calls arrived
-            for call in [*runnable, *retries]:
-                call.answer(
-                    replies.unavailable(call.as_request(), "a new node of the shard has not reported its release yet")
-                )
-            return None, []
         now_ms = self._shards.stamps.now_ms()
         stamp_ms = self._shards.stamps.of(replica, now_ms)
         view = StateReads(replica.machine)

@@ -39,7 +39,7 @@ class GateFacts:
     may_lack_rule: bool  # a newer one may be in entries of earlier terms that are not applied (`logged_rule.py`)
     node_limits: Limits
     disk_shortage: str  # why this node, or a majority of the voters, has no space; empty if they have
-    level: int  # the release level that all replicas know; below 0: one has not reported any
+    level: int  # the release level that all replicas know
     has_tags: bool
     has_unique_index: bool
     strict_indexes: tuple[IndexSpec, ...]
@@ -53,13 +53,11 @@ class GateFacts:
 
 
 class LaneRule(NamedTuple):
-    """The rule for which writes a lane takes besides puts and deletes."""
+    """The rule for which writes a lane takes besides puts, deletes and transactions."""
 
-    takes_txns: bool
     takes_parts: bool
     has_unique_index: bool  # it may refuse any put
     strict_indexes: tuple[IndexSpec, ...]
-    takes_extended_puts: bool
     reserved_keys: frozenset[bytes]  # it takes no write that uses one of them
 
 
@@ -127,11 +125,6 @@ def _no_takes(facts: GateFacts, rule: TableRule, read_only: Refusal | None) -> R
 def _lane_rule(facts: GateFacts, *, is_held: bool) -> LaneRule | None:
     if facts.is_paused or facts.is_corrupt or facts.reserved_keys is None:
         return None
-    takes_txns = facts.level >= Feature.TRANSACTIONS.level
-    knows_parts = facts.level >= Feature.WAITING_PARTS.level
     may_decline_parts = is_held or facts.has_claims or facts.has_locked_retries
-    takes_parts = knows_parts and facts.has_group_time and not may_decline_parts
-    takes_extended_puts = facts.level >= Feature.EXTENDED_PUTS.level
-    return LaneRule(
-        takes_txns, takes_parts, facts.has_unique_index, facts.strict_indexes, takes_extended_puts, facts.reserved_keys
-    )
+    takes_parts = facts.has_group_time and not may_decline_parts
+    return LaneRule(takes_parts, facts.has_unique_index, facts.strict_indexes, facts.reserved_keys)

@@ -65,7 +65,7 @@ class Reservations:
             if request.kind not in _PREPARES and replica.holds.pause is None:  # otherwise, its rows are not logged yet
                 parking.hand_over(replica, request.ticket)
             return True
-        wanted = claim_of(request, replica, replica.level(shards.levels))
+        wanted = claim_of(request, replica)
         size = _size(request)
         if wanted is None or parking.is_full(replica) or not parking.is_reserved(replica, wanted):
             return False
@@ -85,7 +85,7 @@ class Reservations:
             if isinstance(admitted, Reply):
                 answer([admitted], 0)
                 continue
-            wanted = claim_of(request, admitted.replica, admitted.gate.level)
+            wanted = claim_of(request, admitted.replica)
             if wanted is None or not request.ticket or request.hold_ms > HOLD_MS_MAX:
                 text = f"a reservation needs a txn, a ticket, and a hold_ms of at most {HOLD_MS_MAX}"
                 answer([replies.refused(request, Refusal("ticket", text))], 0)

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from flotta_replica.api import Command, Overlay, View
+from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder
 
 from flotta_storage.core import dedup, keys
@@ -62,15 +62,6 @@ def expire_payload(
     if timed_ids:
         encode = _encode_timed_ids
     return encode(stamp_ms, _ARGS.pack(rows_max))
-
-
-def sweep_payload(view: View, stamp_ms: int, rows_max: int = EXPIRE_ROWS_MAX, *, know_clears: bool | None) -> bytes:
-    """The entry that sweeps a shard. `know_clears`: whether the releases of all its replicas know `kv.clear`. None: a
-    new node has yet to report its level; then nothing is swept, because a clear may be on its way through the log."""
-    if know_clears:
-        return expire_payload(stamp_ms, rows_max, careful=True)
-    may_sweep = know_clears is False and view.get(keys.CLEARED_KEY) is None
-    return expire_payload(stamp_ms, rows_max if may_sweep else 0)
 
 
 def held_sweep_payload(stamp_ms: int, rows_max: int = EXPIRE_ROWS_MAX) -> bytes:

@@ -26,7 +26,6 @@ from flotta_storage.core.index_catalog import (
     IndexSpec,
     ShardIndex,
     encoder_of,
-    has_second_extraction,
 )
 from flotta_storage.core.invalid_rows import count_invalid_rows
 from flotta_storage.indexes.build_commands import STEP_ROWS, build_payload, define_payload, is_repaired, tighten_payload
@@ -196,17 +195,15 @@ class IndexBuilder:
         except ValueError as error:
             self._obstacles[replica] = f"{error}: drop it, or upgrade the nodes of {replica.shard_id}"
             return b""
-        level = replica.level(parts.levels)
-        needed = Feature.EXTENDED_INDEXES if has_second_extraction(specs) else Feature.INDEXES
         define = define_payload
-        if any(spec.tightens(logged) for spec in specs for logged in catalog.specs):
-            needed = Feature.DECLARED_INDEXES
-            define = tighten_payload
         self._obstacles[replica] = ""
-        if 0 <= level < needed.level:
-            self._obstacles[replica] = f"a node of {replica.shard_id} runs a release without {needed.label}: upgrade it"
-        if level < needed.level:
-            return b""
+        if any(spec.tightens(logged) for spec in specs for logged in catalog.specs):
+            define = tighten_payload
+            feature = Feature.DECLARED_INDEXES
+            if replica.level(parts.levels) < feature.level:
+                text = f"is down, or runs a release without {feature.label}: start or upgrade it"
+                self._obstacles[replica] = f"a node of {replica.shard_id} {text}"
+                return b""
         if specs != catalog.specs and self._map_version > catalog.map_version:
             return b"" if replica.is_held_by_split() else define(self._map_version, specs)
         step_rows = self._step_rows(replica)

@@ -14,15 +14,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from flotta_cluster.features import Feature
 from flotta_cluster.hashing import table_of
 from flotta_consensus.api import Committed
 from flotta_consensus.groups import Groups
-from flotta_proto.flotta.mirror_pb2 import Progress, Step
 from flotta_replica.registry import raise_revisions
 from flotta_runtime.logging import get_logger
 
@@ -46,7 +43,7 @@ from flotta_storage.merge.merge_target import (
     start_merge_payload,
 )
 from flotta_storage.merge.source_pages import AskPage
-from flotta_storage.mirrors.mirror_command import begin_payload, mirror_payload
+from flotta_storage.mirrors.mirror_command import begin_payload
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.replicas.stamps import NO_STAMP, upkeep_stamp_ms
@@ -67,7 +64,6 @@ class MergeLeader:
         self._groups = groups
         self._model = parts.model
         self._clock = parts.clock
-        self._levels = parts.levels
         self._stamp_ms = parts.stamps.of
         self._upkeep_stamp_ms = partial(upkeep_stamp_ms, parts.stamps.of)
         self._page = page
@@ -127,8 +123,7 @@ class MergeLeader:
         if state is None or shard.group != replica.group:
             return MergeStep.WAIT
         splitting = replica.open_split() is not None
-        level = replica.level(self._levels)
-        return next_step(state, shard, sources, open_merge, has_history=has_history, splitting=splitting, level=level)
+        return next_step(state, shard, sources, open_merge, has_history=has_history, splitting=splitting)
 
     async def _propose(self, replica: Replica, payload: bytes, said: str = "") -> Any:
         """The result of an entry; None if it was not committed. `said` is logged if the result is True."""
@@ -145,8 +140,6 @@ class MergeLeader:
         rule = self._model.rules.get(table_of(replica.shard_id))
         if rule is None or not rule.mirror_copy or replica.mirror_progress() or replica.machine.group_time_ms():
             return True
-        if replica.level(self._levels) < Feature.MIRRORS.level:
-            return False  # a node has not reported its release yet
         return await self._propose(replica, begin_payload(state.epoch)) is not None
 
     async def _cancel_merge(self, replica: Replica, open_merge: OpenMerge) -> None:
@@ -219,8 +212,6 @@ class MergeLeader:
             )
             # An empty page of a shard that was never written to does not count as a write to the target.
             stamp_ms = got_ms if page.rows or page.group_time_ms else self._upkeep_stamp_ms(replica)
-            if 0 <= replica.level(self._levels) < Feature.NAMED_HISTORY.level:  # an older node has joined
-                page = replace(page, named_terms=b"", witnesses=())
             payload = copy_payload(stamp_ms, order, source, with_earlier_times(page, by_ms))
             landed = await self._propose(replica, payload)
             return page if landed is True else None
@@ -229,34 +220,11 @@ class MergeLeader:
         gap = open_merge.revision - replica.applied_revision()
         if gap >= 0:
             await self._propose(replica, raise_revisions(gap + 1))
-        erases_position = self._may_erase_position(replica)
-        encode = mirror_merge_payload if erases_position else merge_payload
+        encode = merge_payload if replica.mirror_progress() is None else mirror_merge_payload
         if await self._propose(replica, encode(self._upkeep_stamp_ms(replica), open_merge.order)) is MergeKind.MERGED:
-            if not erases_position:
-                await self._erase_position(replica)
             self._caught_up.pop(replica.group, None)
             self._draining.discard(replica.group)
             for source in open_merge.sources:
                 self._differences_ms.pop((source.group, source.token), None)
             self._log.info("shards merged", shard=replica.shard_id, shard_count=open_merge.shard_count)
             self._on_change()
-
-    def _may_erase_position(self, replica: Replica) -> bool:
-        """Whether the target is a mirror's shard that may use `kv.merge@2`. Its witnesses show that it may."""
-        if replica.mirror_progress() is None:
-            return False
-        nodes = self._model.view.numbers
-        return bool(replica.witnesses()) or replica.may_begin(Feature.MERGED_TERMS, self._levels, nodes)
-
-    async def _erase_position(self, replica: Replica) -> None:
-        """Erase a mirror's position, if the shard has one.
-
-        `kv.merge@1` leaves a mirror's position in its row, where it would count again at its old shard count, even
-        for a child with other keys. Every release knows this step.
-        """
-        progress = replica.mirror_progress()
-        state = replica.state()
-        if progress is None or state is None or not progress.copy or progress.ended_ms:
-            return
-        step = Step(before=progress.to_message(), after=Progress(copy=progress.copy))
-        await self._propose(replica, mirror_payload(NO_STAMP, state.epoch, step.SerializeToString()))

@@ -11,8 +11,6 @@ from __future__ import annotations
 import enum
 from collections.abc import Sequence
 
-from flotta_cluster.features import Feature
-
 from flotta_storage.core.replica_decisions import MappedShard
 from flotta_storage.core.resharding.open_merges import MergeSource, OpenMerge
 from flotta_storage.core.shard_state import ShardState, Stage
@@ -51,12 +49,10 @@ def next_step(
     *,
     has_history: bool,
     splitting: bool,
-    level: int,
 ) -> MergeStep:
     """The step that the shard's leader should take next.
 
     `has_history`: there is a history, or rows are left of one. `splitting`: there is an open split.
-    `level`: the lowest release level of the replicas.
     """
     if shard is None:
         return MergeStep.WAIT
@@ -71,7 +67,7 @@ def next_step(
         return MergeStep.MERGE if open_merge.whole else MergeStep.COPY
     if state.stage is not Stage.SERVES:
         return MergeStep.WAIT
-    if (has_history or splitting) and shard.sealing and not shard.into and level >= Feature.DIRECT_SEALS.level:
+    if (has_history or splitting) and shard.sealing and not shard.into:
         return MergeStep.SEAL_DIRECTLY
     if has_history:
         return MergeStep.END_HISTORY

@@ -15,7 +15,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from flotta_cluster.features import Feature
 from flotta_cluster.hashing import table_of
 from flotta_proto.flotta.mirror_pb2 import Step
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
@@ -85,12 +84,6 @@ def _parse_step(shards: ShardAccess, request: Operation, replica: Replica, gate:
         return replies.unavailable(request, text)
     if gate.rule.mirror_stopped and not (step.reopens or _only_ends(step)):
         return replies.unavailable(request, STOPPED.format(rule.name))
-    if step.reopens and replica.level(shards.levels) < Feature.REJOINS.level:
-        text = f"a node of the shard runs a release that does not know {Feature.REJOINS.label}"
-        return replies.unavailable(request, text)
-    nodes = shards.hints.nodes
-    if step.HasField("split") and replica.level(shards.levels, nodes) < Feature.MIRRORED_SPLITS.level:
-        return _progress(request, replica)  # without `has_split`, so the gateway requests a new copy
     if all(row.deleted for row in step.rows):
         return step
     if not step.before.whole and (shortage := shards.hints.lack_of_space("the mirror copy", request.shard_id)):
@@ -134,12 +127,7 @@ def _propose_step(request: LeaderRequest, step: Step) -> None:
 
 
 def _encoder_for(request: LeaderRequest, step: Step) -> Callable[[int, int, bytes], bytes]:
-    """Once a shard has witnesses, the replicas' levels do not count: one that is down must not cost it its proof."""
-    shards = request.shards
-    replica = request.replica
-    if replica.witnesses():
-        return witnessed_step_payload
-    if step.HasField("witness") and replica.may_begin(Feature.NAMED_HISTORY, shards.levels, shards.hints.nodes):
+    if request.replica.witnesses() or step.HasField("witness"):
         return witnessed_step_payload
     return split_step_payload if step.HasField("split") else mirror_payload
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import secrets
 
-from flotta_cluster.features import Feature
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.mirror_pb2 import Term, TermLog
 
@@ -17,7 +16,7 @@ from flotta_storage.core.named_terms import current_term_id, decode_terms, name_
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
-from flotta_storage.requests.shard_access import LeaderRequest, ShardAccess
+from flotta_storage.requests.shard_access import LeaderRequest
 
 
 def new_term_id() -> int:
@@ -25,27 +24,24 @@ def new_term_id() -> int:
 
 
 def due_name_payload(replica: Replica, groups: Groups) -> bytes | None:
-    """The entry that the leader must propose to name its term; None if there is none to propose now. The replicas'
-    levels do not count: all knew the first such entry, and one that is down must not stall the mirror."""
+    """The entry that the leader must propose to name its term; None if there is none to propose now."""
     if replica.lacks_term_name() and replica.has_applied_term(groups):
         return name_payload(new_term_id())
     return None
 
 
-def may_name_term(replica: Replica, shards: ShardAccess) -> bool:
-    """Whether a leader that has passed a read barrier has a term without a name, and all nodes can apply one."""
-    if replica.machine.kept_row(NAMED_TERMS_KEY) is None:
-        return replica.may_begin(Feature.NAMED_HISTORY, shards.levels, shards.hints.nodes)
-    return replica.lacks_term_name()
+def needs_term_name(replica: Replica) -> bool:
+    """Whether a leader that has passed a read barrier has a term without a name."""
+    return replica.machine.kept_row(NAMED_TERMS_KEY) is None or replica.lacks_term_name()
 
 
 def serve_term_log(request: LeaderRequest) -> None:
-    """An answer covers the current term. It has no named terms while a node is too old for them."""
+    """An answer covers the current term."""
     shards = request.shards
     replica = request.replica
 
     def name_term(state: ShardState) -> None:
-        if not may_name_term(replica, shards):
+        if not needs_term_name(replica):
             reply(state)
             return
         # The second barrier reports a lost leadership or an exceeded deadline.

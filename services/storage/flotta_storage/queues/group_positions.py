@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from flotta_cluster.features import Feature
 from flotta_proto.flotta.queue_stats_pb2 import ListQueuesResponse
 from flotta_proto.flotta.storage_pb2 import Reply
 
@@ -41,8 +40,4 @@ def _refusal(request: LeaderRequest) -> Reply | None:
         return replies.refused(operation, replace(gate.read_only, message=text, mirrored=False))
     if gate.read_only is not None:
         return replies.refused(operation, gate.read_only)
-    if gate.level < 0:
-        return replies.unavailable(operation, "a node of the shard has not reported its release yet")
-    if not gate.knows(Feature.QUEUE_CONTROLS):
-        return replies.done(operation)  # without a position, like the reply of an older leader
     return None

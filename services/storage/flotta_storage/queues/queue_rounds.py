@@ -170,10 +170,8 @@ class QueueRounds:
             reply.call = take.request.call
             self._reply(take, reply)
 
-    def run(self, table: str, term: int, *, gives_ranks: bool) -> float:
-        """Run a round as leader of `term`. Returns the milliseconds until the next is due, unless rows change.
-
-        `gives_ranks`: the releases of all replicas can queue the next job of a group last (`next_rank.py`)."""
+    def run(self, table: str, term: int) -> float:
+        """Run a round as leader of `term`. Returns the milliseconds until the next is due, unless rows change."""
         shards = self._shards
         now_ms = self._shards.groups.now_ms()
         while self._arrived:  # a take stays listed while its rows are read, which may fail
@@ -193,7 +191,7 @@ class QueueRounds:
         stamp_ms = queue_time_ms(shards, self.replica)
         has_proposed = False
         if self._needs_plan or self._alarms.groups.has_work or self._next_alarm_in_ms(stamp_ms, now_ms) <= 0:
-            has_proposed = self._plan(stamp_ms, term, gives_ranks)
+            has_proposed = self._plan(stamp_ms, term)
         if now_ms >= self._first_wait_end_ms:
             self._end_waits(now_ms, is_settled=not has_proposed and not self._awaits_enqueue(stamp_ms))
         if has_proposed:
@@ -279,12 +277,12 @@ class QueueRounds:
         else:
             self.need_barrier.append(take)
 
-    def _plan(self, stamp_ms: int, term: int, gives_ranks: bool) -> bool:
+    def _plan(self, stamp_ms: int, term: int) -> bool:
         """Propose an entry, if there is anything to move."""
         shards = self._shards
         replica = self.replica
         view = replica.machine.view()
-        plan = TakePlan(view, replica.ledger(), self.keys, self._alarms, stamp_ms, gives_ranks=gives_ranks)
+        plan = TakePlan(view, replica.ledger(), self.keys, self._alarms, stamp_ms)
         if not plan.is_behind:
             self._behind_since_ms = None
         elif self._behind_since_ms is None:

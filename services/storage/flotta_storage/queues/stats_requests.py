@@ -26,7 +26,6 @@ from google.protobuf.message import DecodeError
 from flotta_storage.core.limits import Refusal
 from flotta_storage.queues.group_positions import report_position
 from flotta_storage.queues.job_counts import NO_LIMIT, STEP_ROWS, QueueCount, find_queues
-from flotta_storage.queues.older_nodes import lowest_level
 from flotta_storage.queues.queue_rounds import queue_time_ms
 from flotta_storage.requests import replies
 from flotta_storage.requests.shard_access import LeaderRequest
@@ -130,8 +129,7 @@ class _PageCount:
 def _report_time(request: LeaderRequest) -> None:
     def reply(_: object) -> None:
         time_ms = queue_time_ms(request.shards, request.replica)
-        level = lowest_level(request.replica, request.shards.levels, request.shards.hints.nodes)
-        page = ListQueuesResponse(time_ms=time_ms, level=level, is_mirror=request.gate.rule.is_mirror)
+        page = ListQueuesResponse(time_ms=time_ms, level=request.gate.level, is_mirror=request.gate.rule.is_mirror)
         request.reply(replies.done(request.operation, page.SerializeToString()))
 
     if request.take_budget():

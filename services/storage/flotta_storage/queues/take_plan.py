@@ -107,9 +107,7 @@ class TakePlan:
     group time has reached the due times of its jobs.
     """
 
-    def __init__(
-        self, view: View, ledger: Ledger, keys: QueueKeys, alarms: QueueAlarms, now_ms: int, *, gives_ranks: bool = True
-    ) -> None:
+    def __init__(self, view: View, ledger: Ledger, keys: QueueKeys, alarms: QueueAlarms, now_ms: int) -> None:
         self._view = view
         self._ledger = ledger
         self._keys = keys
@@ -118,7 +116,6 @@ class TakePlan:
         self._released: list[SeenRow] = []  # ready markers that the upkeep writes
         self._new_ranks: list[SeenRow] = []  # the same for jobs that have a rank
         self._reads_ranks = now_ms >= RANKS_END  # with a clock that was never set, their range has real due times
-        self._gives_ranks = gives_ranks and self._reads_ranks
         self._skipped = 0
         self._jobs = 0
         self._body_bytes = 0
@@ -273,7 +270,7 @@ class TakePlan:
         successors = list[SeenRow]()
         for move in groups.moves:
             if move.target.startswith(self._keys.ready()):
-                needs_rank = self._gives_ranks and move.job_id.decode() in groups.successors
+                needs_rank = self._reads_ranks and move.job_id.decode() in groups.successors
                 rows = successors if needs_rank else self._released
                 rows.append(SeenRow(move.target, WRITTEN_BY_ENTRY, move.marker))
         if successors:

@@ -14,7 +14,6 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from flotta_cluster.features import Feature
 from flotta_cluster.hashing import has_tags, table_of
 from flotta_cluster.health.kinds import SCHEDULES_STOPPED
 from flotta_cluster.text_format import name_some
@@ -140,10 +139,9 @@ class Ticker(Collector):
             return False
         now_ms = queue_time_ms(shards, replica)
         refusal = shard.gate.no_takes or shard.gate.no_space
-        stores_errors = refusal is None and shard.gate.knows(Feature.SCHEDULE_STATES)
         payloads: dict[bytes, bytes] = {}
         for key in keys:
-            txn = schedules.plan(key, now_ms, stores_errors=stores_errors)
+            txn = schedules.plan(key, now_ms, stores_errors=refusal is None)
             if txn is None:
                 continue
             if refusal is None:

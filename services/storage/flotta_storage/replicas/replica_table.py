@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 
-from flotta_cluster.features import Feature
 from flotta_consensus.groups import Groups
 from flotta_replica.group_time import GroupTime
 from flotta_replica.machine import Machine
@@ -147,14 +146,10 @@ class Replica:
         role = groups.role(self.group)
         return role is not None and self.machine.applied_term() >= role.term
 
-    def level(self, levels: Levels, others: Iterable[int] = ()) -> int:
+    def level(self, levels: Levels) -> int:
         """The level of log entries that all replicas of the shard know. A replica stops at an entry that it does not
-        know. `others`: further nodes to count, for an entry whose rows an older node could not read after a move."""
-        return levels((*self.machine.members().nodes(), *others))
-
-    def may_begin(self, feature: Feature, levels: Levels, nodes: Iterable[int]) -> bool:
-        """Other `nodes` do not count: one that shares no shard with this one may never report its level."""
-        return self.level(levels) >= feature.level
+        know."""
+        return levels(self.machine.members().nodes())
 
 
 class ReplicaTable:

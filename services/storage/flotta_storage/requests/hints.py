@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from flotta_cluster.hashing import table_of
 from flotta_consensus.api import Members, node_of
@@ -40,11 +40,6 @@ class Hints:
     def may_miss_rules(self, now_ms: int) -> bool:
         """Whether the coordinators may have changed a rule without waiting for this node."""
         return now_ms >= self._model.awaited_until_ms
-
-    @property
-    def nodes(self) -> Iterable[int]:
-        """The numbers of all nodes on the map."""
-        return self._model.view.numbers
 
     def lack_of_space(self, job: str, shard_id: str) -> str:
         """Why a copy into this shard must wait; empty if all its replicas have disk space."""

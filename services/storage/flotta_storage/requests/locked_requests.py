@@ -26,7 +26,7 @@ class LockedRequests:
         shards = self._shards
         shards.parking.release(replica, request.ticket)
         if after_vote:  # it may be the lock of a query
-            wanted = claim_of(request, replica, replica.level(shards.levels)) or wanted
+            wanted = claim_of(request, replica) or wanted
         end_ms = shards.groups.now_ms() + shards.deadlines.of(request)
 
         def done(blocked: Blocked | None) -> None:

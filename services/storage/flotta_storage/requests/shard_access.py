@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from flotta_cluster.features import FLOOR, Feature
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import has_tags
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
@@ -117,9 +117,8 @@ class ShardAccess:
     def admit(self, request: Operation, *, has_key: bool = True, any_epoch: bool = False) -> Reply | OpenShard:
         """The shard, if it is led here, with its write gate; otherwise the reply that refuses the request.
 
-        A shard takes no request while one of its replicas may run a release that does not know the entries which
-        the request writes. `has_key` False: whether the request belongs here does not depend on its key. `any_epoch`:
-        nor on its epoch, which the log checks."""
+        `has_key` False: whether the request belongs here does not depend on its key. `any_epoch`: nor on its epoch,
+        which the log checks."""
         replica = self.replicas.of_shard(request.shard_id)
         state = replica.state() if replica is not None else None
         if replica is None or state is None:
@@ -138,17 +137,12 @@ class ShardAccess:
             refused = replies.refused_by_mirror(request, request.request_id, replica, gate.role.term)
             if refused is not None:
                 return refused
-        feature = kind.feature
-        if feature is None or gate.knows(feature):
-            return OpenShard(replica, state, gate)
-        return self.refuse_feature(request, gate, feature)
+        return OpenShard(replica, state, gate)
 
-    def refuse_feature(self, request: Operation, gate: WriteGate, feature: Feature) -> Reply:
+    def refuse_feature(self, request: Operation, feature: Feature) -> Reply:
         """The reply to a request that needs a feature which the gate does not know."""
-        if feature.level > FLOOR and self.levels(()) < feature.level:  # this node's own limit
+        if self.levels(()) < feature.level:  # this node's own limit
             return replies.needs_finish(request, feature.label)
-        if feature.level >= Feature.CROSS_SHARD.level and gate.level >= 0:
-            return replies.needs_upgrade(request, feature.label)
         text = f"a node of the shard runs a release that does not know {feature.label}, or has not reported one yet"
         return replies.unavailable(request, text)
 

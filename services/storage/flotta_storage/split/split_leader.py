@@ -25,7 +25,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from flotta_cluster.features import Feature
 from flotta_consensus.api import Committed, node_of
 from flotta_consensus.groups import Groups
 from flotta_runtime.logging import get_logger
@@ -75,7 +74,6 @@ class SplitLeader:
         self._model = parts.model
         self._clock = parts.clock
         self._stamp_ms = parts.stamps.of
-        self._levels = parts.levels
         self._leader_view = leader_view
         self._on_change = on_change
         self._has_children = has_children  # whether the early copy of a group is complete here
@@ -231,9 +229,8 @@ class SplitLeader:
         return all(shard is None or not (shard.awaited or shard.parent) for shard in mapped.values())
 
     async def _prune(self, replica: Replica, open_split: OpenSplit) -> None:
-        level = replica.level(self._levels, self._model.view.numbers)
         round_ms = self._clock.monotonic_ms()
-        payload = prune_payload(NO_STAMP, PRUNE_ROWS_MAX, release=level >= Feature.RELEASING_PRUNES.level)
+        payload = prune_payload(NO_STAMP, PRUNE_ROWS_MAX, release=True)
         if self._pruning_since_ms.get(replica.group, (0, 0))[0] != open_split.revision:
             self._pruning_since_ms[replica.group] = open_split.revision, round_ms
         is_late = round_ms - self._pruning_since_ms[replica.group][1] >= PRUNE_LATE_MS
@@ -241,8 +238,7 @@ class SplitLeader:
         for _ in range(PRUNE_ENTRIES_MAX):
             began_ms = self._clock.monotonic_ms()
             requests = self._requests(replica)
-            is_dropped = self._is_sealing(replica) and replica.level(self._levels) >= Feature.DIRECT_SEALS.level
-            if is_dropped or began_ms - round_ms >= PRUNE_ROUND_MS:
+            if self._is_sealing(replica) or began_ms - round_ms >= PRUNE_ROUND_MS:
                 return
             outcome = await self._groups.propose(replica.group, payload, PRUNE_TIMEOUT_MS)
             if not isinstance(outcome, Committed):

@@ -17,7 +17,6 @@ from dataclasses import replace
 from itertools import count
 
 import flotta_native
-from flotta_cluster.features import Feature
 from flotta_consensus.api import Committed, ReadOutcome, ReadReady, Rejected, RoleChange, StateCorrupt, node_of
 from flotta_consensus.core.spill import SPILLED_SILENCE_MS_MAX
 from flotta_consensus.groups import Groups
@@ -42,12 +41,11 @@ from flotta_storage.core.moves import (
 )
 from flotta_storage.core.replica_decisions import MappedShard
 from flotta_storage.core.unsafe_recovery import epoch_payload
-from flotta_storage.deletion.expire_command import EXPIRE_ROWS_MAX, expire_payload, held_sweep_payload, sweep_payload
+from flotta_storage.deletion.expire_command import EXPIRE_ROWS_MAX, expire_payload, held_sweep_payload
 from flotta_storage.merge.merge_leader import MergeLeader
 from flotta_storage.merge.source_pages import AskPage
 from flotta_storage.mirrors.term_requests import due_name_payload
 from flotta_storage.node_parts import NodeParts
-from flotta_storage.queues.older_nodes import promotion_obstacle
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.split.split_leader import SplitLeader
 from flotta_storage.upkeep.sweep_schedule import SweepSchedule
@@ -81,7 +79,6 @@ class LeaderDuties:
         self._nodes = parts.asker.nodes
         self._stamps = parts.stamps
         self._clock = parts.clock
-        self._levels = parts.levels
         self._duties_ms = parts.settings.duties_ms
         self._catch_up_entries = parts.settings.catch_up_entries
         self._on_change = on_change
@@ -151,8 +148,6 @@ class LeaderDuties:
                 tasks.create_task(work)
 
     def _rows_due(self, replica: Replica, stamp_ms: int, now_ms: int) -> int:
-        if replica.is_held_by_split() and replica.level(self._levels) < Feature.HELD_SWEEPS.level:
-            return 0
         try:
             return self._sweeps.rows_due(replica, stamp_ms, now_ms)
         except StateCorrupt:
@@ -161,9 +156,7 @@ class LeaderDuties:
     def _may_switch_ids(self, replica: Replica) -> bool:
         """Whether the shard is ready to store request ids by their time."""
         state = replica.state()
-        if state is None or state.has_timed_ids or replica.is_held_by_split():
-            return False
-        return replica.may_begin(Feature.TIMED_IDS, self._levels, self._model.view.numbers)
+        return state is not None and not state.has_timed_ids and not replica.is_held_by_split()
 
     def _due_replicas(self, number: int) -> list[Replica]:
         """The replicas to look at in this round. An idle node with a thousand replicas would spend most of its time on
@@ -264,10 +257,6 @@ class LeaderDuties:
             step = Wait("the shard is splitting, and its voters stay until that is done")
         elif early := second_replicas(view.members, intent.targets):
             step = Wait(f"the map does not know yet that other replicas vote where {early} are to be")
-        elif isinstance(step, ChangeMembers) and (
-            obstacle := await promotion_obstacle(self._replicas, replica, self._levels, step)
-        ):
-            step = Wait(obstacle)
         if isinstance(step, TransferLeader):
             if not await self._has_applied_log(replica, step.to_replica):
                 step = Wait(f"replica {step.to_replica} should lead, but has not applied its log yet")
@@ -353,14 +342,12 @@ class LeaderDuties:
     async def _expire(self, replica: Replica, stamp_ms: int, rows_max: int, timeout_ms: int) -> None:
         """Move group time on, and sweep a bounded number of rows."""
         rows_max = rows_max if replica.holds.pause is None else 0
-        level = replica.level(self._levels)
-        know_clears = level >= Feature.CLEARS.level if level >= 0 else None
-        if replica.is_held_by_split() and level >= Feature.HELD_SWEEPS.level:
+        if replica.is_held_by_split():
             payload = held_sweep_payload(stamp_ms, rows_max)
         elif self._may_switch_ids(replica):
             payload = expire_payload(stamp_ms, rows_max, timed_ids=True)
         else:
-            payload = sweep_payload(replica.machine.view(), stamp_ms, rows_max, know_clears=know_clears)
+            payload = expire_payload(stamp_ms, rows_max, careful=True)
         began_ms = self._clock.monotonic_ms()
         outcome = await self._host.propose(replica.group, payload, timeout_ms)
         if isinstance(outcome, Committed):

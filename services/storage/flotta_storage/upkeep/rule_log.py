@@ -77,7 +77,7 @@ class RuleLog:
         known = LoggedRule(model.rules_known_version, restrictions_of(model.rules.get(table_id)))
         if not is_due(logged, known, self._requested.get(table_id, 0)):
             return None
-        if logged.map_version or replica.may_begin(Feature.LOGGED_RULES, self._parts.levels, model.view.numbers):
+        if logged.map_version or replica.level(self._parts.levels) >= Feature.LOGGED_RULES.level:
             return known
         return None
 

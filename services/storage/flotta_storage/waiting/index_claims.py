@@ -6,7 +6,6 @@ emptying. The entries are an estimate from the leader's present rows. It serves 
 
 from __future__ import annotations
 
-from flotta_cluster.features import Feature
 from flotta_cluster.requests.txn_checks import PUT_KINDS
 from flotta_consensus.api import StateCorrupt
 from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PUT, RESERVE, TXN, Operation
@@ -22,10 +21,10 @@ from flotta_storage.core.rows import encode_row
 from flotta_storage.replicas.replica_table import Replica
 
 
-def with_entries(wanted: Footprint, txn: Txn, replica: Replica, level: int) -> Footprint:
-    """Add the entries to the footprint of `txn`, if they are known. `level`: the release level of the shard."""
+def with_entries(wanted: Footprint, txn: Txn, replica: Replica) -> Footprint:
+    """Add the entries to the footprint of `txn`, if they are known."""
     catalog = replica.indexes()
-    if not catalog.indexes or wanted.clears or level < Feature.QUERY_LOCKS.level:
+    if not catalog.indexes or wanted.clears:
         return wanted
     rows = _expected_rows(txn, replica.machine.group_time_ms())
     try:
@@ -39,14 +38,14 @@ def with_entries(wanted: Footprint, txn: Txn, replica: Replica, level: int) -> F
     return wanted._replace(entries=IndexFootprint(queried, EntryRanges(changed)))
 
 
-def claim_of(request: Operation, replica: Replica, level: int) -> Footprint | None:
+def claim_of(request: Operation, replica: Replica) -> Footprint | None:
     """None: the request does not wait for reservations, or is malformed and will be refused."""
     if request.kind == CLEAR:
         return Footprint(clears=[(request.scan.start, request.scan.end)])
     if (txn := _as_txn(request)) is None:
         return None
     footprint = footprint_of(txn)._replace(queries=request.queries)
-    return with_entries(footprint, txn, replica, level)
+    return with_entries(footprint, txn, replica)
 
 
 def _as_txn(request: Operation) -> Txn | None:

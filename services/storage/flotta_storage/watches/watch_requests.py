@@ -45,7 +45,7 @@ from flotta_storage.core.noted_changes import HistorySplits
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.history.files import ReplicaFiles
 from flotta_storage.history.memory import History
-from flotta_storage.mirrors.term_requests import may_name_term, new_term_id
+from flotta_storage.mirrors.term_requests import needs_term_name, new_term_id
 from flotta_storage.reads.turn_reads import Later
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
@@ -202,7 +202,7 @@ class ShardWatches:
         request = poll.request
         proceed = partial(self._answer_or_wait, replica.group, poll)
         wants_name = request.changes.strong and request.changes.HasField("witness")
-        if not wants_name or not may_name_term(replica, self._shards):
+        if not wants_name or not needs_term_name(replica):
             proceed()
             return
         self._groups.propose_many_with(

@@ -161,7 +161,6 @@ class CoordinatorNode(ClusterNode):
             timeouts=settings.timeouts(),
             check_ms=settings.liveness_check_ms,
             cluster_id=lambda: self.cluster.cluster_id,
-            level=lambda: LEVEL,
             group_skip=GroupSkip(draw_skip(self.rng.randrange) if self.skips_groups() else 0),
             auto_grow=settings.auto_grow,
             random_id=lambda: self._ids.getrandbits(63),
@@ -180,7 +179,7 @@ class CoordinatorNode(ClusterNode):
         directory = SimDirectory(self)
         transport = self.transport = PeerTransport(self, directory, self.known.address)
         raft_pb2_grpc.add_RaftTransportServicer_to_server(transport.service, self.server)
-        starts = NodeStarts(store, pipeline, leadership, lambda: transport.identify, lambda: LEVEL, clock)
+        starts = NodeStarts(store, pipeline, leadership, lambda: transport.identify, clock)
         cluster = cluster_service.ClusterService(member, address_probe, starts)
         cluster_pb2_grpc.add_ClusterServicer_to_server(cluster, self.server)
         operator_pb2_grpc.add_OperatorServicer_to_server(

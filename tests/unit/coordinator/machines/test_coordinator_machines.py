@@ -6,7 +6,6 @@ from collections import Counter
 from dataclasses import replace
 
 import pytest
-from flotta_cluster.features import Feature
 from flotta_cluster.health.findings import judge
 from flotta_consensus.core.clock_bounds import PeerClocks
 from flotta_coordinator import wire
@@ -148,10 +147,9 @@ def test_status_advises_a_third_machine_until_there_is_one():
     assert not world.state.notes, "earlier command lines would count an unknown note as a problem"
 
 
-def test_machine_is_not_logged_until_all_coordinators_support_it():
+def test_machine_is_stored_only_once_it_is_reported():
     heartbeat = NodeHeartbeatRequest(address="n1:1", machine="a")
-    assert wire.place(heartbeat, Feature.MACHINES.level - 1).machine == ""
-    assert wire.place(heartbeat, Feature.MACHINES.level).machine == "a"
+    assert wire.place(heartbeat).machine == "a"
     world = world_of("-bc")
     assert "machine" not in codec.to_plain(world.state.nodes["n1"])
     report(world, "n2", "")  # the hello of a restart

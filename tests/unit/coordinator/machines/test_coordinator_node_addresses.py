@@ -7,8 +7,6 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from flotta_cluster.features import Feature
-from flotta_consensus.levels import LEVEL
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.copy_commands import AbandonRestore, BeginCopy, RestoredTable, RestoreTables
 from flotta_coordinator.core.commands.mirror_commands import CreateMirror
@@ -142,9 +140,8 @@ def test_new_tables_avoid_an_unreachable_node() -> None:
         RestoreTables(1, "b", "/b", (restored,), 0),
         CreateMirror("c2", "t10001", "mirrored", 2, 2),
     ):
-        assert prepare_for_log(world.state, command, in_doubt(""), LEVEL) is command
-        assert prepare_for_log(world.state, command, in_doubt("c"), Feature.PLACEMENT_FIELDS.level - 1) is command
-        prepared = prepare_for_log(world.state, command, in_doubt("c"), LEVEL)
+        assert prepare_for_log(world.state, command, in_doubt("")) is command
+        prepared = prepare_for_log(world.state, command, in_doubt("c"))
         assert isinstance(prepared, ClusterCommand)
         world.do(prepared)
     assert len(world.state.tables) == 5
@@ -160,8 +157,8 @@ def test_new_shards_avoid_a_full_disk() -> None:
         world.join(name)
     world.do(BeginCopy(True, "/b", beside=True))
 
-    def prepared(command: ClusterCommand, full: str = "a", lost: str = "", level: int = LEVEL) -> Any:
-        return prepare_for_log(world.state, command, in_doubt(lost), level, full.__contains__)
+    def prepared(command: ClusterCommand, full: str = "a", lost: str = "") -> Any:
+        return prepare_for_log(world.state, command, in_doubt(lost), full.__contains__)
 
     for command in (
         InitShards(3, 1),
@@ -176,7 +173,6 @@ def test_new_shards_avoid_a_full_disk() -> None:
     fewer = world.submit(prepared(CreateTable("three", 1, 3, ""))).reply.message
     assert fewer.endswith("2 replicas, because there are only 2 nodes besides a, which cannot take replicas now")
     assert prepared(AbandonRestore(("default",))).avoid == ("a",)
-    assert prepared(AbandonRestore(("default",)), level=15).avoid == (), "an earlier release could not read the entry"
     assert prepared(CreateTable("more", 1, 1, ""), full="ab", lost="c").avoid == ("c",)
 
 
@@ -186,13 +182,13 @@ def test_commands_assign_nothing_to_an_unreachable_node() -> None:
         world.join(name)
 
     def asked(state: ClusterState, command: ClusterCommand) -> object:
-        return prepare_for_log(state, command, in_doubt("c"), LEVEL)
+        return prepare_for_log(state, command, in_doubt("c"))
 
     early = asked(world.state, InitShards(1, 2))
     assert isinstance(early, CommandRejection) and early.passing and early.message == "replication_factor: c is nowhere"
     world.do(HelloNode("d", "d:1", "", "store-d", ""))
-    assert not isinstance(prepare_for_log(world.state, InitShards(1, 3), in_doubt("d"), LEVEL), CommandRejection)
-    few = prepare_for_log(world.state, InitShards(1, 4), in_doubt("d"), LEVEL)
+    assert not isinstance(prepare_for_log(world.state, InitShards(1, 3), in_doubt("d")), CommandRejection)
+    few = prepare_for_log(world.state, InitShards(1, 4), in_doubt("d"))
     assert isinstance(few, CommandRejection) and few.message == "replication_factor: d is nowhere"
     world.create(1, 2)
     assert {member.node_id for member in world.state.shards["shard-0"].members} == {"a", "b"}

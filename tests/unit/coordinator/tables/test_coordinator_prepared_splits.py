@@ -80,7 +80,6 @@ def test_backups_and_moves_continue_and_the_switch_waits_for_them():
         (CopyState.DAMAGED, Prepare.IF_POSSIBLE, False, "has corrupt rows"),
         (CopyState.NO_ROOM, Prepare.IF_POSSIBLE, False, "has no disk space"),
         (CopyState.NO_ROOM, Prepare.ALWAYS, False, "has no disk space"),
-        ("an earlier release", Prepare.ALWAYS, True, ""),
         ("no heartbeat yet", Prepare.ALWAYS, False, ""),
         ("ready for a cancelled split", Prepare.ALWAYS, False, ""),
         ("suspect", Prepare.ALWAYS, False, ""),
@@ -93,13 +92,11 @@ def test_the_table_switches_when_its_live_voters_are_ready(last, mode, is_ready,
     number = prepare(world, 2)
     shard = world.state.shards["shard-0"]
     *others, node = (member.node_id for member in shard.members)
-    nodes = {one: NodeReadiness(17, {shard.first_child_group: ReplicaCopy(CopyState.READY)}) for one in others}
+    nodes = {one: NodeReadiness({shard.first_child_group: ReplicaCopy(CopyState.READY)}) for one in others}
     if isinstance(last, CopyState):
-        nodes[node] = NodeReadiness(17, {shard.first_child_group: ReplicaCopy(last)})
-    elif last == "an earlier release":
-        nodes[node] = NodeReadiness(16, {})
+        nodes[node] = NodeReadiness({shard.first_child_group: ReplicaCopy(last)})
     elif last == "ready for a cancelled split":
-        nodes[node] = NodeReadiness(17, {shard.first_child_group - 1: ReplicaCopy(CopyState.READY)})
+        nodes[node] = NodeReadiness({shard.first_child_group - 1: ReplicaCopy(CopyState.READY)})
     for down in {"down": [node], "two are down": [node, others[0]]}.get(last, ()):
         world.observe(down, NodeStatus.DEAD)
     if last == "suspect":
@@ -130,7 +127,7 @@ def test_wait_after_the_switch_names_a_replica_that_the_leader_needs(states, rea
     nodes = {}
     for node_id, state in zip(node_ids, states, strict=True):
         if isinstance(state, CopyState):
-            nodes[node_id] = NodeReadiness(17, {shard.first_child_group: ReplicaCopy(state)})
+            nodes[node_id] = NodeReadiness({shard.first_child_group: ReplicaCopy(state)})
         elif state == "down":
             world.observe(node_id, NodeStatus.DEAD)
     found = wait_after_switch(world.state, world.state.operations[number], nodes)

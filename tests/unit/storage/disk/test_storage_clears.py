@@ -16,7 +16,7 @@ from flotta_storage.core.resharding.open_splits import OpenSplit, encode_open_sp
 from flotta_storage.core.shard_state import Stage, decode_state, encode_state
 from flotta_storage.core.writes import Write
 from flotta_storage.deletion.clear_command import FEW_BYTES, FEW_ROWS, ClearKind, clear_payload
-from flotta_storage.deletion.expire_command import expire_payload, sweep_payload
+from flotta_storage.deletion.expire_command import expire_payload
 
 from tests.harness.storage.kv_writes import encode_payload, encode_write
 
@@ -44,8 +44,8 @@ class Shard:
         assert isinstance(outcome.kind, ClearKind)
         return outcome.kind
 
-    def sweep(self, *, know_clears: bool | None = True) -> int:
-        payload = sweep_payload(self.machine.view(), self.now_ms, know_clears=know_clears)
+    def sweep(self, *, careful: bool = True) -> int:
+        payload = expire_payload(self.now_ms, careful=careful)
         return self.apply(payload)[0].swept
 
     def keys(self) -> set[bytes]:
@@ -95,7 +95,6 @@ def test_a_sweep_after_a_clear_looks_at_the_rows(rows: int) -> None:
     shard.put(old[0])
     shard.put(old[1], ttl_ms=5_000)
     shard.now_ms += 1_000
-    assert shard.sweep(know_clears=False) == 0, "a release that takes the index at its word would delete new rows"
     assert shard.sweep() == rows
     assert shard.keys() == set(old[:2]) and shard.indexed() == 1
     shard.now_ms += 4_000
@@ -120,8 +119,7 @@ def test_index_only_sweep_works_for_shards_never_cleared() -> None:
     shard = Shard()
     shard.put(b"a", ttl_ms=1)
     shard.now_ms += 1
-    assert shard.sweep(know_clears=None) == 0, "a clear may be on its way"
-    assert shard.sweep(know_clears=False) == 1
+    assert shard.sweep(careful=False) == 1
 
 
 def test_other_shards_are_not_cleared() -> None:

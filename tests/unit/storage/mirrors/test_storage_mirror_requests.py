@@ -230,9 +230,6 @@ def test_fast_source_clock_does_not_advance_group_time() -> None:
 def test_temporary_conditions_block_a_step() -> None:
     node = Node(bytes_max=1_000)
     page = first_page([row(b"a")])
-    node.level -= 1
-    assert node.send(page).code == Status.UNAVAILABLE, "a replica may not know the entry"
-    node.level += 1
     reply = node.send(first_page(copy=2))
     text = "this node does not know yet that shard-0 takes copy 2 of another table"
     assert (reply.code, reply.message) == (Status.UNAVAILABLE, text)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from flotta_cluster.features import Feature
 from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.mirror_pb2 import TermLog
@@ -22,7 +21,6 @@ class Source(Setup):
 
     def __init__(self) -> None:
         super().__init__()
-        self.level = Feature.NAMED_HISTORY.level
         self.machine = self.groups.machine
 
     def elect(self) -> int:
@@ -97,18 +95,6 @@ def test_term_ends_where_the_next_one_begins_even_if_that_gets_no_name() -> None
     assert (first.term_id, first.last_revision) == (first_id, unnamed - 1)
     assert term_id_at(source.machine.kept_row(keys.NAMED_TERMS_KEY), unnamed) == second.term_id != first_id
     assert not source.is_due()
-
-
-def test_nothing_is_named_while_a_replica_may_run_an_older_release() -> None:
-    source = Source()
-    source.elect()
-    source.level -= 1
-    assert not source.log().named and not source.groups.proposals
-    source.level += 1
-    source.log()
-    source.elect()
-    source.level = -1
-    assert len(source.log().named) == 2, "a replica that is down must not stall the mirror"
 
 
 def test_first_name_covers_no_earlier_revision() -> None:

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from types import SimpleNamespace
 
 import pytest
-from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_index
 from flotta_consensus.api import AnswerPlan, Members, StateCorrupt
 from flotta_proto.flotta import storage_pb2 as pb
@@ -145,8 +144,8 @@ def test_lane_opens_on_writes_and_closes_when_conditions_may_change() -> None:
         "no_untimed_ids_at": None,
         "promoted_ms": 0,
         "takes_txns": True,
-        "takes_extended_puts": False,
-        "takes_parts": False,
+        "takes_extended_puts": True,
+        "takes_parts": True,
         "unlocked": 4,
         "has_unique_index": False,
         "strict_indexes": [],
@@ -157,9 +156,8 @@ def test_lane_opens_on_writes_and_closes_when_conditions_may_change() -> None:
     }
     assert lanes.open == {"shard-0": expected}
     lanes.open.clear()
-    setup.level = Feature.TRANSACTIONS.level - 1
     send(pb.Operation(kind=pb.DELETE, key=b"k", epoch=1))
-    assert not lanes.open["shard-0"]["takes_txns"]
+    assert lanes.open
     lanes.busy = (100, 10)
     assert [reply.code for reply in setup.run(put())] == [Status.RATE_LIMITED], "the host has as many as are allowed"
     lanes.busy = (0, 0)

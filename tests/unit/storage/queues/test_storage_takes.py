@@ -356,14 +356,6 @@ async def test_a_take_maintains_indexes_and_refuses_unique_ones(node):
     assert code_and_reason(node.poll()[0]) == (Status.PRECONDITION_FAILED, ErrorReason.INDEX_CONFLICT)
 
 
-async def test_a_half_upgraded_shard_gets_no_entry_even_for_a_parked_take(node):
-    parked, node.level = node.park(), 22
-    node.commit(*enqueue(job(1)))
-    for (reply,) in (parked, node.poll()):
-        assert code_and_reason(reply) == (Status.PRECONDITION_FAILED, ErrorReason.UPGRADE_REQUIRED)
-    assert not node.rows(MAIL.held())
-
-
 @pytest.mark.parametrize(
     ("event", "code"),
     [

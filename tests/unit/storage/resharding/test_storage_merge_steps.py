@@ -42,7 +42,7 @@ def step_of(
 ) -> MergeStep:
     state = THIRD if shard is not None and shard.shard_id == "shard-2" else FIRST
     return next_step(
-        replace(state, stage=stage), shard, sources, open_merge, has_history=has_history, splitting=splitting, level=20
+        replace(state, stage=stage), shard, sources, open_merge, has_history=has_history, splitting=splitting
     )
 
 
@@ -120,10 +120,8 @@ def test_requests_to_a_removed_shard_are_redirected() -> None:
     assert hints.home("shard-3", b"") == "shard-3", "a scan has no key"
 
 
-def test_dropped_shard_skips_its_cleanup_once_all_replicas_can() -> None:
+def test_dropped_shard_skips_its_cleanup() -> None:
     state, dropped = ShardModel().state(), replace(SOURCE, into="", sealing=True)
-    for splitting, slow in ((True, MergeStep.WAIT), (False, MergeStep.END_HISTORY)):
-        for level, step in ((19, slow), (20, MergeStep.SEAL_DIRECTLY)):
-            assert (
-                next_step(state, dropped, (), None, has_history=not splitting, splitting=splitting, level=level) is step
-            )
+    for splitting in (True, False):
+        step = next_step(state, dropped, (), None, has_history=not splitting, splitting=splitting)
+        assert step is MergeStep.SEAL_DIRECTLY

@@ -8,7 +8,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from flotta_cluster.features import Feature
 from flotta_replica.dedup import row_key
 from flotta_storage.core.dedup import SKEW_MS, WINDOW_MS
 from flotta_storage.core.resharding.open_merges import CopyPhase, MergeSource
@@ -50,13 +49,11 @@ async def test_restarted_copy_shifts_times_by_the_current_offset(
 
     monkeypatch.setattr(merge_leader, "with_earlier_times", seen)
     stamps = SimpleNamespace(of=lambda _: now_ms)
-    parts: Any = SimpleNamespace(model=None, clock=ManualClock(), stamps=stamps, levels=None, disk_account=None)
+    parts: Any = SimpleNamespace(model=None, clock=ManualClock(), stamps=stamps, disk_account=None)
     groups: Any = SimpleNamespace(propose=propose)
     copying = MergeLeader(parts, groups, page, lambda: None)
     machine = SimpleNamespace(group_time_ms=lambda: now_ms)
-    replica: Any = SimpleNamespace(
-        group=1, shard_id="shard-0", machine=machine, level=lambda _: Feature.NAMED_HISTORY.level
-    )
+    replica: Any = SimpleNamespace(group=1, shard_id="shard-0", machine=machine)
     # Another node leads in between, and copies the first pages again.
     for source in (MergeSource("shard-1", 2, 1), MergeSource("shard-1", 2, 1, token=9)):
         await copying._one_page(replica, 7, source, asyncio.Semaphore(1))

@@ -60,7 +60,7 @@ class SplitHarness:
         self.terms: dict[int, int] = {}
         self.members: dict[int, Members] = {}
         self.matched: dict[int, int] = {}
-        self.news, self.level = 0, 16
+        self.news = 0
         self.state = pb.ClusterState(map_version=0, cluster_id="c")
         self.state.partitioning.num_shards = COUNT
         self.lacking: set[tuple[int, str]] = set()  # node numbers, and shards whose children they lack
@@ -75,8 +75,6 @@ class SplitHarness:
         parts: Any = SimpleNamespace(
             replicas=self.replicas, model=self.model, clock=self.clock, stamps=SimpleNamespace(of=lambda replica: 5)
         )
-        self.older: set[int] = set()
-        parts.levels = lambda nodes: 16 if self.older.intersection(nodes) else self.level
         self.model.connected_until_ms = 1 << 40
         parts.asker = SimpleNamespace(nodes=self)
         self.splitting = SplitLeader(parts, cast(Any, self.host), self.leader_view, self.notify, self.has_children)
@@ -283,33 +281,17 @@ async def test_shard_is_held_only_while_its_parts_drain(event: str, monkeypatch:
     assert cluster.host.proposed == (["kv.split@1 10"] if event == "drained" else [])
 
 
-@pytest.mark.parametrize(("level", "version"), [(-1, 1), (16, 1), (17, 2)])
-async def test_pruning_releases_the_voters_once_all_support_it(level: int, version: int, monkeypatch: Any) -> None:
+async def test_pruning_releases_the_voters(monkeypatch: Any) -> None:
     monkeypatch.setattr(split_leader, "PRUNE_ROWS_MAX", 1)
     monkeypatch.setattr(split_leader, "PRUNE_ENTRIES_MAX", 1)
     cluster = SplitHarness()
-    cluster.level = level
     cluster.host.shards[10].write(*(Write(b"%d" % number, b"v", epoch=1) for number in range(4)))
     cluster.order(4)
     await cluster.round()
     cluster.order(4, pb.ShardDetail.ACTIVE, parent=False)
     await cluster.round()
-    assert cluster.host.proposed[-1] == f"kv.prune@{version} 10" and cluster.replica(0).open_split() is not None
-    assert cluster.splitting.holds_members(cluster.replica(0)) is (version == 1)
-
-
-async def test_voters_stay_while_an_older_release_could_receive_the_shard(monkeypatch: Any) -> None:
-    monkeypatch.setattr(split_leader, "PRUNE_ROWS_MAX", 1)
-    monkeypatch.setattr(split_leader, "PRUNE_ENTRIES_MAX", 1)
-    cluster = SplitHarness()
-    cluster.level, cluster.older = 17, {99}
-    cluster.state.nodes["old"].CopyFrom(pb.NodeRecord(node_id="old", detail=pb.NodeDetail(node_num=99)))
-    cluster.host.shards[10].write(*(Write(b"%d" % number, b"v", epoch=1) for number in range(4)))
-    cluster.order(4)
-    await cluster.round()
-    cluster.order(4, pb.ShardDetail.ACTIVE, parent=False)
-    await cluster.round()
-    assert cluster.host.proposed[-1] == "kv.prune@1 10" and cluster.splitting.holds_members(cluster.replica(0))
+    assert cluster.host.proposed[-1] == "kv.prune@2 10" and cluster.replica(0).open_split() is not None
+    assert not cluster.splitting.holds_members(cluster.replica(0))
 
 
 async def test_child_missing_from_the_map_is_incomplete() -> None:

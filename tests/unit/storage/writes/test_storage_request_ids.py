@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_index
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.mirror_pb2 import RequestIds
@@ -25,7 +24,6 @@ def new_source() -> Node:
 
 def new_mirror(**limits: Any) -> Node:
     node = Node(**limits)
-    node.level = Feature.IMPORTED_IDS.level
     node.progress(first_page())
     return node
 
@@ -117,13 +115,11 @@ def test_a_shard_takes_only_the_ids_of_its_own_keys() -> None:
     assert stored(mirror, dedup.ROWS) == sum(not shard_index(key, 2) for key in keys)
 
 
-def test_import_waits_for_upgrades_disk_space_and_the_first_step() -> None:
+def test_import_waits_for_disk_space_and_the_first_step() -> None:
     source, mirror, unbegun = new_source(), new_mirror(), Node()
     source.run(put(request_id="id"))
     mirror.handler.no_puts = "the disk is full"
     assert load(mirror, export(source)).code == Status.RATE_LIMITED
-    assert "does not know the import of request ids" in load(unbegun, RequestIds()).message
-    unbegun.level = Feature.IMPORTED_IDS.level
     assert load(unbegun, export(source)).code == Status.UNAVAILABLE and not unbegun.groups.proposals
 
 

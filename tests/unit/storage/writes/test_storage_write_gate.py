@@ -12,9 +12,8 @@ from typing import Any
 
 import flotta_native as native
 import pytest
-from flotta_cluster.features import Feature
+from flotta_cluster.features import FLOOR
 from flotta_consensus.api import Unknown
-from flotta_consensus.levels import LEVEL
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.cross_shard_pb2 import Attempt, Decide, Finish, Prepare
 from flotta_proto.flotta.txn_pb2 import Compare, Txn
@@ -44,7 +43,6 @@ class Shard(Setup):
     def __init__(self, seed: int) -> None:
         super().__init__(requests_max=10_000)
         self.random = Random(seed)
-        self.level = LEVEL
         self.retried: Attempt | None = None
         self.replica = self.replicas.of_group(GROUP)
         self.run(put())
@@ -131,7 +129,7 @@ class Shard(Setup):
     def compare(self) -> Counter[int]:
         """Returns how many requests of each kind the lane has taken."""
         taken: Counter[int] = Counter()
-        levels = {command.full_name.encode(): command.feature.level for command in COMMANDS}
+        levels = {command.full_name.encode(): command.feature.level for command in COMMANDS if command.feature}
         for kind in KINDS * (REQUESTS // len(KINDS)):
             request = self.random_request(kind)
             by_lane = self.logged_by_lane(request)
@@ -141,7 +139,7 @@ class Shard(Setup):
                 taken[kind] += 1
             for entry in by_python:
                 name = entry[NAME_AT : NAME_AT + entry[NAME_AT - 1]]
-                assert levels[name] <= max(self.level, 0), "a replica would exit at this entry"
+                assert levels.get(name, FLOOR) <= self.level, "a replica would exit at this entry"
         return taken
 
     # Changes of the gate
@@ -259,21 +257,11 @@ async def test_hold_narrows_the_lane_once_no_part_is_stuck() -> None:
     assert {pb.PUT, pb.DELETE} <= set(shard.compare()) <= NO_PARTS
 
 
-@pytest.mark.parametrize(
-    ("level", "expected"),
-    [
-        (-1, {pb.PUT, pb.DELETE}),
-        (Feature.TRANSACTIONS.level - 1, {pb.PUT, pb.DELETE}),
-        (Feature.TRANSACTIONS.level, NO_PARTS),
-        (Feature.WAITING_PARTS.level - 1, NO_PARTS),
-        (Feature.WAITING_PARTS.level, ALL),
-    ],
-)
-def test_lane_and_python_log_only_commands_that_all_replicas_know(level: int, expected: set[int]) -> None:
+def test_lane_takes_all_kinds_beside_the_previous_release() -> None:
     shard = Shard(seed=1)
-    shard.level = level
+    shard.level = FLOOR
     shard.open_lane()
-    assert set(shard.compare()) == expected
+    assert set(shard.compare()) == ALL
 
 
 def test_follower_opens_no_lane() -> None:

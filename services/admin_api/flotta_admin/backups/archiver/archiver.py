@@ -36,7 +36,7 @@ from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.archiver.change_log import ChangeLog
 from flotta_admin.backups.archiver.clock import ArchiveClock
 from flotta_admin.backups.archiver.following import Following
-from flotta_admin.backups.archiver.lineage import RolledBack, require_new_history
+from flotta_admin.backups.archiver.lineage import RolledBack
 from flotta_admin.backups.archiver.other_copies import CopyGuard, OtherCopy, Writer
 from flotta_admin.backups.archiver.owned_store import OwnedStore
 from flotta_admin.backups.archiver.report import ArchiveReport
@@ -188,8 +188,6 @@ class Archiver:
         run = self._new_run()
         chains = Chains.resumed(histories.numbered(self._history))
         date = (await coordinators.dated_credentials()).date
-        if self._history > histories.last_number:
-            require_new_history(date)
         chains.lineage.check_date(date)
         changes = ChangeLog(store, cluster_id, run, self._new_run())
         following = Following(chains, self._addresses, self._dial, clock, changes.add, lambda: changes.has_room)

@@ -17,8 +17,6 @@ from typing import Final
 from flotta_backup.format.summary import key_of
 from flotta_backup.pitr.coverage import Coverage
 from flotta_backup.pitr.timeline import NEVER
-from flotta_cluster.errors import PreconditionFailed
-from flotta_cluster.features import Feature, waits_for_finish
 from flotta_proto.flotta.access_pb2 import StateDate
 from flotta_proto.flotta.storage_pb2 import TermPoint
 
@@ -27,16 +25,6 @@ _NO_WITNESS: Final = TermPoint()
 
 class RolledBack(Exception):
     """The archive must continue in a new history. The message says what has shown that."""
-
-
-class HistoryWaits(PreconditionFailed):
-    """The archive needs a new history, which the previous release could not read."""
-
-
-def require_new_history(date: StateDate) -> None:
-    feature = Feature.ARCHIVE_HISTORIES
-    if date.level < feature.level:
-        raise HistoryWaits(f"the cluster was rolled back or copied, but {waits_for_finish(feature.label)}")
 
 
 @dataclass(slots=True)

@@ -14,8 +14,6 @@ from flotta_cluster.text_format import name_some
 from flotta_cluster.times import format_time
 from flotta_runtime.library_errors import system_error_note
 
-from flotta_admin.backups.archiver.lineage import HistoryWaits
-
 LATE_MS: Final = 60_000
 """An archive that is further behind than this is named by `flotta status`."""
 HANG_MS: Final = 20_000
@@ -51,7 +49,7 @@ class ArchiveReport:
         """Records why nothing is archived."""
         self.store_problem = reason(error)
         match first_error(error):
-            case ForeignArchive() | HistoryWaits():  # their messages have only the archive's location, names and ids
+            case ForeignArchive():  # its message has only the archive's location, names and ids
                 self.public_store_problem = self.store_problem
             case StoreFailed() as failure:
                 self.public_store_problem = failure.summary

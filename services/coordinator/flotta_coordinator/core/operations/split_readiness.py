@@ -16,7 +16,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from flotta_cluster.features import Feature
 from flotta_consensus.quorum import has_quorum
 
 from flotta_coordinator.core.state import ClusterState, NodeStatus, Operation, Shard, ShardPhase
@@ -30,7 +29,6 @@ class CopyState(enum.IntEnum):
 
     SILENT = -3
     AWAY = -2
-    OLD_RELEASE = -1
     COPYING = 0
     READY = 1
     BEHIND = 2
@@ -42,7 +40,6 @@ class CopyState(enum.IntEnum):
 _WORDS: Final = {
     CopyState.SILENT: "does not respond; the split waits until it does, or its node is DEAD",
     CopyState.AWAY: "is on a DEAD node, so the split does not wait for it",
-    CopyState.OLD_RELEASE: "runs an earlier release, which copies the rows after the split",
     CopyState.COPYING: "is copying the rows of the new shards",
     CopyState.READY: "is ready",
     CopyState.BEHIND: "has copied the rows, and is catching up with its leader",
@@ -51,7 +48,7 @@ _WORDS: Final = {
     CopyState.PRUNING: "is still deleting the rows that it gave away in the previous split",
 }
 
-_PASSING: Final = frozenset({CopyState.READY, CopyState.OLD_RELEASE})
+_PASSING: Final = frozenset({CopyState.READY})
 _BLOCKING: Final = frozenset({CopyState.NO_ROOM, CopyState.DAMAGED})
 
 
@@ -66,7 +63,6 @@ class ReplicaCopy(NamedTuple):
 class NodeReadiness:
     """What a node's last heartbeat said about its early copies for splits."""
 
-    level: int
     copies: Mapping[int, ReplicaCopy]  # by `Shard.first_child_group`
 
 
@@ -164,8 +160,6 @@ def _copies(state: ClusterState, shard: Shard, nodes: Mapping[str, NodeReadiness
             copies[member.node_id] = ReplicaCopy(CopyState.AWAY)
         elif node.status is not NodeStatus.ALIVE:
             copies[member.node_id] = ReplicaCopy(CopyState.SILENT)
-        elif said is not None and said.level < Feature.PREPARED_SPLITS.level:
-            copies[member.node_id] = ReplicaCopy(CopyState.OLD_RELEASE)
         else:
             copy = None if said is None else said.copies.get(shard.first_child_group)
             copies[member.node_id] = copy or ReplicaCopy(CopyState.COPYING)
