@@ -20,7 +20,7 @@ class ReleaseLevels(Collector):
     def collect(self) -> Iterator[Metric]:
         family = GaugeMetricFamily(
             "flotta_release_level",
-            "The release level that each node reported; 0 if its release does not report one.",
+            "The release level that each node reported.",
             labels=("peer",),
         )
         for node_id, level in self._levels().items():
