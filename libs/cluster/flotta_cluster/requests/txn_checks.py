@@ -44,7 +44,7 @@ class TxnEffects:
 
     writes: bool
     makes_rows: bool  # or rewrites existing ones
-    has_extended_puts: bool = False  # see `Feature.EXTENDED_PUTS`
+    has_extended_puts: bool = False  # the steps `rewrite` and `put_unless`
     restores: bool = False  # see `Feature.CREATION_TIMES`
 
 
@@ -115,7 +115,7 @@ def writes_rows(txn: Txn) -> bool:
 
 
 def has_extended_puts(txn: Txn) -> bool:
-    """Whether the transaction needs `Feature.EXTENDED_PUTS`."""
+    """Whether the transaction has the step `rewrite` or `put_unless`, which need later versions of its command."""
     return any(step.WhichOneof("step") in _EXTENDED_PUTS for step in (*txn.success, *txn.failure))
 
 

@@ -12,7 +12,6 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
-from flotta_cluster.features import Feature
 from flotta_cluster.requests.query_checks import check_index_compares
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.request_limits import REQUEST_ID_BYTES_MAX
@@ -49,7 +48,7 @@ from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.lost_rows import needs_lost_row
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, owns_all
+from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 from flotta_storage.txns.txn_replies import txn_reply
 from flotta_storage.waiting.index_claims import with_entries
 from flotta_storage.waiting.waiters import Blocked
@@ -125,15 +124,12 @@ class PartRequests:
         declined = _declined(request, replica, gate, asked)
         if declined is None and gate.is_held and not self._passes_holds(request, replica):
             declined = Verdict(kind=Verdict.STALE, is_held=True)
-        version = _version_of(asked, gate)
-        state = replica.state()
-        if version == 1 and state and state.admits(asked.epoch, b"") and not owns_all(state, asked.txn):
-            declined = _refusal(replies.needs_upgrade(request, Feature.WAITING_PARTS.label))
+        version = _version_of(asked)
         if declined is None and asked.attempt.id in replica.holds.locked_attempts:
             declined = Verdict(kind=Verdict.STALE, is_locked=True)
         parking = self._shards.parking
         may_yield = declined is None and not has_waited and parking.has_claims(replica)
-        yields = may_yield and parking.is_claimed(replica, _claim_of(asked, replica, gate), request.ticket)
+        yields = may_yield and parking.is_claimed(replica, _claim_of(asked, replica), request.ticket)
         if isinstance(asked, Decide):
             if asked.attempt.home_group != replica.group:  # the home has merged, and a later shard has its name
                 return replies.moved(request, self._shards.hints)
@@ -203,7 +199,7 @@ class PartRequests:
         request = entry.request
         asked = Decide.FromString(request.value)
         footprint = footprint_of(asked.txn)._replace(queries=asked.queries)
-        wanted = with_entries(footprint, asked.txn, replica, replica.level(shards.levels))
+        wanted = with_entries(footprint, asked.txn, replica)
         until_ms = min(shards.groups.now_ms() + WAIT_MS, shards.wait_until_ms(request))
 
         def done(blocked: Blocked | None) -> None:
@@ -221,20 +217,16 @@ def _has_met_lock(outcome: Outcome) -> bool:
     return isinstance(result, TxnOutcome) and result.kind is TxnKind.LOCKED
 
 
-def _version_of(asked: Prepare | Decide, gate: WriteGate) -> int:
-    if isinstance(asked, Prepare) and asked.queries and gate.knows(Feature.QUERY_LOCKS):
+def _version_of(asked: Prepare | Decide) -> int:
+    if (isinstance(asked, Prepare) and asked.queries) or has_extended_puts(asked.txn):
         return 4
-    if gate.knows(Feature.EXTENDED_PUTS) and has_extended_puts(asked.txn):
-        return 4
-    if asked.queries:
-        return 3
-    return 2 if gate.knows(Feature.WAITING_PARTS) else 1
+    return 3 if asked.queries else 2
 
 
-def _claim_of(asked: Prepare | Decide, replica: Replica, gate: WriteGate) -> Footprint:
+def _claim_of(asked: Prepare | Decide, replica: Replica) -> Footprint:
     """The queries of a decide lock nothing, so they delay no waiting write."""
     footprint = footprint_of(asked.txn)._replace(queries=asked.queries)
-    claim = with_entries(footprint, asked.txn, replica, gate.level)
+    claim = with_entries(footprint, asked.txn, replica)
     return claim if isinstance(asked, Prepare) else claim._replace(queries=())
 
 
@@ -245,8 +237,6 @@ def _declined(request: Operation, replica: Replica, gate: WriteGate, asked: Prep
         check_index_compares(asked.queries)
     except (InvalidArgument, PayloadTooLarge) as error:
         return _refusal(replies.refused(request, Refusal.of_error("txn", error)))
-    if effects.has_extended_puts and not gate.knows(Feature.EXTENDED_PUTS):
-        return _refusal(replies.needs_upgrade(request, Feature.EXTENDED_PUTS.label))
     # A queried table may decide without being written. Once it moves, the new cluster would lack the request id.
     would_lose_id = gate.rule.moved and isinstance(asked, Decide) and bool(asked.queries and asked.request_id)
     if gate.read_only is not None and (effects.writes or gate.rule.is_copying or would_lose_id):

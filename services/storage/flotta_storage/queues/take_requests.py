@@ -18,7 +18,6 @@ from functools import partial
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument
-from flotta_cluster.features import Feature
 from flotta_cluster.queue_rows import QUEUE_PREFIX, QueueKeys, RowKind, key_pattern
 from flotta_cluster.requests.queue_checks import check_take
 from flotta_consensus.api import ReadOutcome, ReadReady, RoleChange, StateCorrupt
@@ -286,7 +285,7 @@ class Takes:
     def _run_round(self, queue: QueueRounds) -> float | None:
         """Returns the milliseconds until the next round is due. None: the queue's takes were refused."""
         replica = queue.replica
-        # The table's options, the shard's keys and its members' releases may all have changed during the wait.
+        # The table's options and the shard's keys may have changed during the wait.
         probe = Operation(kind=TAKE, shard_id=replica.shard_id, key=queue.keys.prefix)
         shard = self._admit(probe)
         if isinstance(shard, Reply):
@@ -297,9 +296,8 @@ class Takes:
             return None
         if queue.is_proposing:
             return math.inf
-        gives_ranks = shard.gate.knows(Feature.GROUP_RANKS)
         try:
-            return queue.run(shard.state.table, shard.gate.role.term, gives_ranks=gives_ranks)
+            return queue.run(shard.state.table, shard.gate.role.term)
         except StateCorrupt:
             queue.refuse(replies.unreadable(probe, replica))
             return None

@@ -151,11 +151,6 @@ def unavailable(request: Operation, message: str) -> Reply:
     return _reply(request, Status.UNAVAILABLE, message)
 
 
-def needs_upgrade(request: Operation, feature: str) -> Reply:
-    text = f"a node of {request.shard_id} runs a release without {feature}: upgrade it first"
-    return refused(request, Refusal("txn", text, unmet=True, info=_UPGRADE_REQUIRED))
-
-
 def needs_finish(request: Operation, feature: str) -> Reply:
     return refused(request, Refusal("txn", waits_for_finish(feature), unmet=True, info=_UPGRADE_REQUIRED))
 

@@ -198,13 +198,12 @@ class Transactions:
             return replies.refused(request, refusal)
         if gate.no_space and effects.makes_rows and not only_consumes(txn):
             return replies.refused(request, gate.no_space)
-        version, feature = _command_for(effects)
-        if not gate.knows(feature):
-            return self._shards.refuse_feature(request, gate, feature)
+        if effects.restores and not gate.knows(Feature.CREATION_TIMES):
+            return self._shards.refuse_feature(request, Feature.CREATION_TIMES)
         if needs_lost_row(replica, txn):
             return replies.unreadable(request, replica)
         request.value = txn.SerializeToString()
-        return _CheckedTxn(replica, effects.writes or bool(request.request_id), version)
+        return _CheckedTxn(replica, effects.writes or bool(request.request_id), _version_of(effects))
 
     def _reply(self, request: Operation, outcome: TxnOutcome, now_ms: int, group_ms: int) -> Reply:
         """A gateway sends no epoch if its map is stale. It would add its old number of shards to a refusal of spread
@@ -234,13 +233,11 @@ class Transactions:
             answer(answers, taken)
 
 
-def _command_for(effects: TxnEffects) -> tuple[int, Feature]:
-    """The oldest version of `kv.txn` that has all steps of a transaction, and its feature."""
+def _version_of(effects: TxnEffects) -> int:
+    """The oldest version of `kv.txn` that has all steps of a transaction."""
     if effects.restores:
-        return 3, Feature.CREATION_TIMES
-    if effects.has_extended_puts:
-        return 2, Feature.EXTENDED_PUTS
-    return 1, Feature.TRANSACTIONS
+        return 3
+    return 2 if effects.has_extended_puts else 1
 
 
 def _if_locked(replica: Replica, request: Operation) -> Footprint | None:
