@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from flotta_cluster.hashing import shard_index
+from flotta_consensus.levels import LEVEL
 from flotta_proto.flotta import raft_pb2 as raft
 from flotta_proto.flotta import storage_pb2 as storage
 from flotta_proto.kvdb import gateway_pb2
@@ -273,6 +274,7 @@ def introduced(endpoints: Endpoints, sender: str, receiver: str, **changed: str)
         ("x-flotta-node-num", fields["node_num"]),
         ("x-flotta-store-id", fields["store_id"]),
         ("x-flotta-to-node-num", fields.get("to", str(identity(endpoints, receiver)["node_num"]))),
+        ("x-flotta-release-level", str(LEVEL)),
     )
 
 

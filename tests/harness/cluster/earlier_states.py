@@ -21,7 +21,7 @@ def name_no_terms(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def store_no_witnesses(monkeypatch: pytest.MonkeyPatch) -> None:
-    def encoder_for(_, step):
+    def encoder_for(_: Any, step: Any) -> Any:
         return mirror_command.split_step_payload if step.HasField("split") else mirror_command.mirror_payload
 
     monkeypatch.setattr(mirror_requests, "_encoder_for", encoder_for)

@@ -23,7 +23,7 @@ def client(cluster):
         yield made
 
 
-def test_index_from_before_the_upgrade_keeps_the_first_extraction(client):
+def test_index_from_before_the_upgrade_keeps_the_first_extraction(cluster, client):
     rows = client.table(client.create_table("upgraded").name)
     with with_first_extraction():
         first = rows.create_index("first", NUMBER, strict=False)

@@ -216,7 +216,7 @@ async def test_voters_are_held_throughout_a_split_and_in_new_terms() -> None:
     cluster.order(4, pb.ShardDetail.ACTIVE, parent=False)
     await cluster.round()
     assert replica.open_split() is None
-    assert cluster.host.proposed.count("kv.prune@1 10") == 1
+    assert cluster.host.proposed.count("kv.prune@2 10") == 1
     assert not cluster.splitting.holds_members(replica)
 
 
@@ -315,11 +315,11 @@ async def test_child_that_has_since_merged_is_complete() -> None:
     del cluster.state.shards["shard-4"]
     cluster.publish()
     await cluster.round()
-    assert "kv.prune@1 10" not in cluster.host.proposed
+    assert "kv.prune@2 10" not in cluster.host.proposed
     cluster.state.shards["shard-1"].detail.absorbed.append(14)
     cluster.publish()
     await cluster.round()
-    assert "kv.prune@1 10" in cluster.host.proposed
+    assert "kv.prune@2 10" in cluster.host.proposed
 
 
 async def test_child_is_complete_once_every_voter_has_reported() -> None:
