@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
@@ -49,13 +47,6 @@ def give_no_uids(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leadership, "with_seed", lambda command, _: command)
 
 
-@contextmanager
-def with_first_extraction() -> Iterator[None]:
-    """New indexes are like those of release 0.6, which did not store `skips_invalid` either."""
-
-    def omit_options(_: Any, indexes: Any) -> None:
-        for index in indexes:
-            index.skips_invalid = False
-
-    with mock.patch.multiple(indexes_service, SECOND_EXTRACTION=FIRST_EXTRACTION, omit_unusable_options=omit_options):
-        yield
+def with_first_extraction() -> Any:
+    """A context in which new indexes are like those of release 0.6."""
+    return mock.patch.object(indexes_service, "SECOND_EXTRACTION", FIRST_EXTRACTION)

@@ -1,8 +1,11 @@
 """Which extraction an index has, and what each does with the rows of queues."""
 
+from unittest import mock
+
 import flotta
 import pytest
 from flotta import IndexField, InvalidArgumentError, PreconditionFailedError
+from flotta_cluster.features import FLOOR
 
 from tests.harness.cluster.earlier_states import with_first_extraction
 from tests.harness.cluster.whole_cluster import running_in_thread
@@ -25,7 +28,10 @@ def client(cluster):
 
 def test_index_from_before_the_upgrade_keeps_the_first_extraction(cluster, client):
     rows = client.table(client.create_table("upgraded").name)
-    with with_first_extraction():
+    with (
+        with_first_extraction(),
+        mock.patch.object(cluster.leader.member, "level", lambda: FLOOR),
+    ):  # no `skips_invalid`
         first = rows.create_index("first", NUMBER, strict=False)
     second = rows.create_index("second", NUMBER)
     rows.create_index("first", NUMBER, exist_ok=True)
