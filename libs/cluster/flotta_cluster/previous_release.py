@@ -24,14 +24,42 @@ SERVED_METHODS: Final[tuple[str, ...]] = (
     "flotta.tables.v1.Tables.SetOptions",
     "flotta.tables.v1.Tables.SetGrow",
     "flotta.tables.v1.Tables.SetLeaderZone",
+    # The same as the method whose name they extend
+    "flotta.kv.v2.Kv.ScanExtended",
+    "flotta.kv.v2.Kv.ScanFrom",
+    "flotta.txn.v1.Snapshots.ScanExtended",
+    "flotta.txn.v1.Snapshots.ScanFrom",
+    "flotta.txn.v1.CrossShard.CommitKeyed",
+    "flotta.txn.v1.CrossShard.CommitQueried",
+    "flotta.txn.v1.CrossShard.CommitShared",
+    "flotta.indexes.v1.IndexQueries.QueryExtended",
+    "flotta.indexes.v1.IndexQueries.QueryFrom",
+    "flotta.indexes.v1.Indexes.CreateExtended",
+    "flotta.mirror.v1.Mirrors.CreateLimited",
+    "flotta.mirror.v1.Mirrors.SetExactIndexes",
+    "flotta.mirror.v1.Mirrors.CommitWithOptions",
+    # Superseded by OpenTables, SetTableReplicationFactor and LoadUnfinished
+    "flotta.txn.v1.Snapshots.Open",
+    "flotta.cluster.v1.Operator.SetReplicationFactor",
+    "flotta.storage.v1.Backups.Load",
 )
 """Full names of the gRPC methods that this release serves, but never calls."""
 
 SET_FIELDS: Final[tuple[str, ...]] = (
     # Always true
     "flotta.storage.v1.Reply.knows_stuck",
+    "flotta.cluster.v1.AdminService.whole_backups",
+    "flotta.cluster.v1.ListUnfinishedResponse.available",
+    "flotta.mirror.v1.CommitMirrorRequest.has_request_ids",
+    # Release levels, without which 0.10.0 refuses indexes in a restore, and the controls of queues
+    "flotta.cluster.v1.ListUnfinishedResponse.level",
+    "flotta.queues.v1.ListQueuesResponse.level",
 )
-"""Full names of the protobuf fields that this release sets, but never reads."""
+"""Full names of the protobuf fields that this release sets, but never reads. In Raft's messages, the same holds for
+`TAKES_BEATS` of `native/src/raft/catch_up.rs`."""
+
+READ_FIELDS: Final[tuple[str, ...]] = ("flotta.mirror.v1.SourceIndexes.definitions",)
+"""Full names of the protobuf fields that this release reads, but never sets."""
 
 
 def create_request(method: str, old: Any) -> pb.CreateWithOptionsRequest:

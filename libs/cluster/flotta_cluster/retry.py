@@ -81,7 +81,6 @@ class Failure:
     cut_off: bool = False  # the sender cannot reach the shard, but another gateway may
     duplicate_index: str = ""  # the unique index that has refused the write
     unknown_kind: bool = False  # the node's release lacks the kind of the request
-    knows_stuck: bool = False  # with `locked`: the node lets no page wait for a stuck part
     info: ErrorInfo = NO_INFO
 
 
@@ -111,7 +110,6 @@ def failure_of_reply(reply: Reply, address: str, shard_count: int) -> Failure:
         reply.locked,
         duplicate_index=duplicate_index(reply),
         unknown_kind=reply.unknown_kind,
-        knows_stuck=reply.knows_stuck,
         info=ErrorInfo.of_message(reply.info),
     )
 
@@ -137,7 +135,7 @@ class AttemptHistory:
     pauses: int = 0
     in_doubt: bool = False
     tried: tuple[str, ...] = ()  # addresses tried since the last pause
-    met_lock: bool = False  # a node that `knows_stuck` has reported a lock, in the latest attempts without a pause
+    met_lock: bool = False  # a node has reported a lock, in the latest attempts without a pause
 
 
 NO_ATTEMPTS = AttemptHistory()
@@ -187,7 +185,7 @@ def decide(
         attempts=history.attempts + 1,
         in_doubt=history.in_doubt or doubtful,
         tried=(*history.tried, failure.address),
-        met_lock=failure.knows_stuck or (history.met_lock and bool(history.tried)),
+        met_lock=failure.locked or (history.met_lock and bool(history.tried)),
     )
     ended = history.attempts >= attempts_max or (failure.locked and remaining_ms < LOCKED_MS_MIN)
     if deduplicated and history.in_doubt and failure.code == KvCode.RATE_LIMITED:

@@ -38,10 +38,7 @@ UNREACHABLE_SECONDS = 8.0
 
 def links_missing_text(address: str) -> str:
     return (
-        f"{address} does not support links. If it runs an earlier release with transport=grpcio, first set "
-        "transport=native in the whole cluster, process by process, and then upgrade "
-        "(docs/reference/upgrading.md). If it "
-        "requires TLS, set tls_ca_file here, and a tls_mode other than allow"
+        f"{address} does not support links. If it requires TLS, set tls_ca_file here, and a tls_mode other than allow"
     )
 
 

@@ -5,7 +5,7 @@
 //! - A follower drops appends that it cannot apply soon, so that they wait on the leader's disk and not in the
 //!   follower's memory. To Raft they are lost messages. Heartbeats still pass, and make the leader retry.
 //! - A follower that installs a snapshot says so in its responses. It uses the field `priority`, which the core reads
-//!   only in vote requests, so older releases ignore it. In the same way, `commit_term` says that it knows `node_beats`.
+//!   only in vote requests, so older releases ignore it. Leaders of 0.10.0 also need `TAKES_BEATS` in `commit_term`.
 
 use super::full_followers::DiskState;
 use super::group::Group;
@@ -28,7 +28,6 @@ pub struct Response {
     installing: bool,
     pub disk: DiskState,
     is_paused: bool,
-    pub takes_beats: bool,
     /// The highest number of a beat that it has responded to.
     pub confirmed: u64,
 }
@@ -94,7 +93,6 @@ impl<R: Responder> Group<R> {
         let response = self.responses.entry(message.from).or_insert(first);
         response.tick = tick;
         response.installing = message.priority == INSTALLING;
-        response.takes_beats = message.commit_term == TAKES_BEATS;
         response.disk = DiskState::of_response(message);
         response.is_paused = false;
         if response.disk != DiskState::Full || !self.can_pause(message, tick, options) {

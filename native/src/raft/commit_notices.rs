@@ -45,8 +45,7 @@ impl<R: Responder> Group<R> {
         let mut others = Vec::new();
         for (&replica, progress) in raft.prs().iter().filter(|(replica, _)| **replica != self.replica) {
             // Above `matched`, a follower may have entries of another leader. Only an append checks that.
-            if progress.matched >= commit && self.responses.get(&replica).is_some_and(|last| last.takes_beats)
-            {
+            if progress.matched >= commit && self.responses.contains_key(&replica) {
                 beats.add(node_of(replica), Claim { group, replica, term, commit });
             } else {
                 others.push(replica);

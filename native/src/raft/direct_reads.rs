@@ -77,8 +77,7 @@ impl<R: Responder> Group<R> {
     /// For a read that arrives now. None: beats cannot confirm it.
     fn read_point(&self) -> Option<ReadPoint> {
         let raft = &self.node.raft;
-        let takes_beats = self.responses.values().all(|response| response.takes_beats);
-        if !self.is_leader() || !takes_beats || !raft.commit_to_current_term() {
+        if !self.is_leader() || !raft.commit_to_current_term() {
             return None;
         }
         Some(ReadPoint { term: raft.term, commit_index: raft.raft_log.committed })
@@ -196,8 +195,8 @@ impl<R: Responder> Host<R> {
             let queue = &mut group.read_queue;
             queue.asked = number;
             queue.is_narrow = queue.waiting.len() == 1 && !queue.quickest.is_empty();
-            for (&replica, response) in &group.responses {
-                if response.takes_beats && queue.asks(replica) {
+            for &replica in group.responses.keys() {
+                if queue.asks(replica) {
                     let claim = Claim { group: id, replica, term: group.node.raft.term, commit: 0 };
                     beats.add(node_of(replica), claim);
                 }

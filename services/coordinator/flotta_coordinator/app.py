@@ -7,13 +7,11 @@ from functools import partial
 
 from flotta_cluster.health.cluster_finding import finding_of
 from flotta_cluster.health.kinds import DISK_FILLING, LOG_SYNC_HANGS, LOG_SYNCS_SLOW, PEERS_OUTDATED
-from flotta_cluster.health.process_findings import outdated_admins
 from flotta_consensus import floor_check
 from flotta_consensus.group_host import GroupHost
 from flotta_consensus.identity import IdentityError
 from flotta_consensus.levels import DirectoryLevels
 from flotta_consensus.peer_identity import Identify
-from flotta_proto.flotta.gateways_pb2 import GatewayList
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_replica.node.forwarding import Forwarder
 from flotta_replica.node.group_node import GroupNode, NodeOptions
@@ -385,8 +383,6 @@ class CoordinatorApp:
             notes += [finding_of(notice.kind, name, notice.text) for name, notice in notices]
             others = session.notices_of_others(now_ms)
             notes += [finding_of(notice.kind, address, notice.text) for address, notice in others]
-            listed = GatewayList(gateways=session.gateways.there(now_ms), admins=session.admins.there(now_ms))
-            notes += outdated_admins([listed])
             notes += leader_findings(self.member, session, state)
             notes += self.member.planner_loop.advise(state)
             notes += self.checker.findings()

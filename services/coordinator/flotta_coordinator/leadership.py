@@ -78,7 +78,7 @@ class LeaderSession:
         self.releases: dict[str, str] = {}  # the release of each storage node, for people
         self.tls_modes: dict[str, str] = {}  # the `tls_mode` of each storage node, from its heartbeats
         self.map_versions: dict[str, int] = {}  # the map version of each storage node, from its heartbeats
-        self.roster_versions: dict[str, int | None] = {}  # likewise; None: its release does not learn the roster
+        self.roster_versions: dict[str, int] = {}  # likewise
         self.roster_wait = ""  # why the roster change in progress waits
         self.growth_wait = ""  # why a roster change that `auto_grow` needs cannot begin
         self.advice: dict[str, tuple[ReportedNotice, ...]] = {}  # of each storage node, from its heartbeats
@@ -301,7 +301,7 @@ class Leadership:
     def _prepare_with_reports(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
         session = self._session
         command = with_seed(replace(command, coded=True), self._random_id)
-        command = with_own_address(state, command, session.addresses if session else None)
+        command = with_own_address(state, command)
         if session is None:
             return command
         if reason := self.outdated:

@@ -124,11 +124,6 @@ class Rotation:
             host = host_of(admin.address)
             if host not in versions:
                 continue
-            if not admin.HasField("keyring_version"):
-                raise StartupError(
-                    "a machine runs release 0.9.0, which does not report the steps of a rotation: upgrade all "
-                    "machines, and repeat this step. `flotta status` shows their releases"
-                )
             versions[host].add(admin.keyring_version)
         return versions
 

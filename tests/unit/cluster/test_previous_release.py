@@ -5,7 +5,7 @@ import pkgutil
 
 import flotta_proto.flotta
 import pytest
-from flotta_cluster.previous_release import SERVED_METHODS, SET_FIELDS
+from flotta_cluster.previous_release import READ_FIELDS, SERVED_METHODS, SET_FIELDS
 
 
 @pytest.fixture(scope="module")
@@ -20,4 +20,5 @@ def test_listed_methods_exist(pool):
 
 
 def test_listed_fields_exist(pool):
-    assert [pool.FindFieldByName(name).full_name for name in SET_FIELDS] == list(SET_FIELDS)
+    names = [*SET_FIELDS, *READ_FIELDS]
+    assert [pool.FindFieldByName(name).full_name for name in names] == names

@@ -11,8 +11,6 @@ from typing import Any, Generic, Self
 
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
-from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 from flotta._async.calls import AsyncCalls
@@ -24,7 +22,7 @@ from flotta._async.outside_checks import check_call
 from flotta._core import arguments
 from flotta._core.messages import PAGE_ROWS_MAX, checked_offset, raise_unless_read
 from flotta._core.paging.cursor_pages import PageBuilder, PageRules
-from flotta._core.paging.cursors import CURSORS, CursorCodec
+from flotta._core.paging.cursors import CursorCodec
 from flotta._core.paging.offsets import can_replace_skip, including_offset, is_worth_fetching
 from flotta._core.paging.pages import ScanPosition, ScanReply, entries_of
 from flotta._core.requests.attempts import Attempts
@@ -34,10 +32,6 @@ from flotta._observers.call_info import CallInfo
 from flotta._observers.registry import is_observed
 from flotta.errors import DecodeError, InvalidArgumentError
 from flotta.models import CursorPage, Duration, Entry, Page, V
-from flotta.transport.methods import service
-
-_SCAN_EXTENDED = service(kv_tables_pb2, "Kv", SCAN_OPTIONS)["ScanExtended"]._replace(parse=ScanReply)
-_SCAN_FROM = service(kv_tables_pb2, "Kv", CURSORS)["ScanFrom"]._replace(parse=ScanReply)
 
 
 class AsyncPager:
@@ -118,13 +112,7 @@ class AsyncPager:
         return self._attempts or self._calls.attempts(self._timeout_ms)
 
     async def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
-        table = self._calls.table
-        has_seek = request.HasField("seek")
-        if has_seek or is_extended_scan(request):
-            method = _SCAN_FROM if has_seek else _SCAN_EXTENDED
-            in_table = kv_tables_pb2.ScanRequest(table=table, scan=request)
-            return await self._calls.cluster.exchange(method, in_table, attempts, table=table)
-        return await self._calls.cluster.scan(table, request, attempts)
+        return await self._calls.cluster.scan(self._calls.table, request, attempts)
 
 
 def _on_scan(_operation: str, scan: AsyncScan[Any], first: object) -> CallInfo:

@@ -24,7 +24,7 @@ from flotta.errors import FlottaError, PreconditionFailedError, UnavailableError
 from flotta.transport.methods import service
 
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
-_OPEN_TABLES = service(pb, "Snapshots", "snapshots of several tables")["OpenTables"]
+_OPEN_TABLES = _SNAPSHOTS["OpenTables"]
 LATE_CLOSE_MS = 1_000
 _NO_INSTANT = (
     "the shards did not all pause in time for a snapshot of one instant; increase the timeout, "
@@ -111,20 +111,12 @@ def _is_complete(snapshots: Mapping[str, pb.Snapshot]) -> bool:
 
 async def open_tables(calls: AsyncCalls, request: pb.OpenTablesRequest, attempts: Attempts) -> Snapshots:
     """A snapshot of each table. Those that arrive just after a cancellation are closed."""
-    is_simple = len(request.tables) == 1 and not request.strict  # older gateways can open that, too
-    method, sent = (
-        (_SNAPSHOTS["Open"], pb.OpenRequest(table=request.tables[0])) if is_simple else (_OPEN_TABLES, request)
-    )
-    send = partial(calls.cluster.exchange, method, sent, attempts, table=calls.table)
-    attempts.on_late_reply = lambda reply: _close_later(calls, _snapshots_in(method.parse(reply)))
+    send = partial(calls.cluster.exchange, _OPEN_TABLES, request, attempts, table=calls.table)
+    attempts.on_late_reply = lambda reply: _close_later(calls, _OPEN_TABLES.parse(reply).snapshots)
     response = await calls.retry_on_overload(send, attempts)
     attempts.on_late_reply = None  # the call's next requests have other replies
     raise_unless_read(response.status)
-    return dict(zip(request.tables, _snapshots_in(response), strict=True))
-
-
-def _snapshots_in(response: pb.OpenResponse | pb.OpenTablesResponse) -> list[pb.Snapshot]:
-    return [response.snapshot] if isinstance(response, pb.OpenResponse) else list(response.snapshots)
+    return dict(zip(request.tables, response.snapshots, strict=True))
 
 
 async def close_all(calls: AsyncCalls, snapshots: Iterable[pb.Snapshot], attempts: Attempts) -> None:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.requests.request_limits import SNAPSHOT_KEYS_MAX
-from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
@@ -25,7 +24,6 @@ from flotta._async.snapshot_opening import close_all, open_snapshots
 from flotta._core import arguments
 from flotta._core.key_ranges import checked_limit, checked_range
 from flotta._core.messages import scan_request, sizes
-from flotta._core.paging.cursors import CURSORS
 from flotta._core.paging.pages import ScanReply
 from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._core.requests.attempts import Attempts
@@ -41,8 +39,6 @@ if TYPE_CHECKING:
     from flotta._async.indexes.indexes import AsyncIndex
 
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
-_SCAN_EXTENDED = _SNAPSHOTS["ScanExtended"]._replace(parse=ScanReply, feature=SCAN_OPTIONS)
-_SCAN_FROM = _SNAPSHOTS["ScanFrom"]._replace(parse=ScanReply, feature=CURSORS)
 T = TypeVar("T")
 
 
@@ -62,10 +58,7 @@ class AsyncSnapshotPager(AsyncPager):
     async def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
         scan = pb.ScanRequest(scan=request)
         scan.MergeFrom(self._template)
-        method = _SCAN_EXTENDED if is_extended_scan(request) else self._method
-        if request.HasField("seek"):
-            method = _SCAN_FROM
-        return await self._calls.cluster.exchange(method, scan, attempts)
+        return await self._calls.cluster.exchange(self._method, scan, attempts)
 
 
 class AsyncSnapshot(Generic[V]):

@@ -522,7 +522,7 @@ NO_ARCHIVE: Final = _backups.note("no-archive", Subject.CLUSTER, "A cluster of `
 ARCHIVE_STOPPED: Final = _backups.problem(
     "archive-stopped",
     Subject.PLACE,
-    "No admin service writes an archive that the cluster expects. A note if one of an earlier release may.",
+    "No admin service writes an archive that the cluster expects.",
 )
 ARCHIVE_FAILING: Final = _backups.problem(
     "archive-failing", Subject.PROCESS, "An admin service cannot keep its archive complete, or a write to it hangs."
@@ -538,11 +538,6 @@ BACKUP_FAILED: Final = _backups.note(
 )
 BACKUP_INCOMPLETE: Final = _backups.note(
     "backup-incomplete", Subject.PROCESS, "The backups leave out some tables, which may be intended.", is_known=True
-)
-ADMIN_OUTDATED: Final = _backups.problem(
-    "admin-outdated",
-    Subject.PROCESS,
-    "The backups of an admin service can contain half of a transaction across shards.",
 )
 RESTORE_RUNNING: Final = _backups.note(
     "restore-running", Subject.PLACE, "Tables lack rows until a restore has finished.", is_known=True

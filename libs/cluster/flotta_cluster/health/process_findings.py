@@ -10,7 +10,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from flotta_proto.flotta.gateways_pb2 import GatewayList
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.cluster_ids import intended_cluster, mixed_clusters_reason
@@ -26,7 +25,6 @@ from flotta_cluster.health.findings import (
     stalled_processes,
 )
 from flotta_cluster.health.kinds import (
-    ADMIN_OUTDATED,
     CERTIFICATE_ENDS,
     CLUSTERS_MIXED,
     CONNECTIONS_BLOCKED,
@@ -141,7 +139,6 @@ def findings_of(
         *_of_coordinators(reported.answers, state, advice, is_served=is_served, isolated=isolated),
         *(notes if state is None else map_findings(state, notes, shards, running)),
         *observed,
-        *outdated_admins([answer.gateways for answer in reported.answers if answer.gateways is not None]),
         *_remarks(named, others, reported.answers),
     )
     peers = (*reported.peers, *(answer.peer for answer in (*named, *others)))
@@ -326,19 +323,6 @@ def _of_unreached(
             hint = f"; unless it is another address of one of the members ({known}), {advice.correct}"
             text = f"coordinator {peer.address}: {peer.state}{_cause(peer) if peer.why else hint}"
             yield finding_of(COORDINATOR_DOWN, peer.address, text)
-
-
-def outdated_admins(lists: Sequence[GatewayList]) -> Iterator[ClusterFinding]:
-    """Admin services whose backups can have half of a transaction across shards, while a gateway accepts those."""
-    if any(gateway.cross_shard_transactions for listed in lists for gateway in listed.gateways):
-        for address in sorted(
-            {admin.address for listed in lists for admin in listed.admins if not admin.whole_backups}
-        ):
-            text = (
-                f"admin service {address} runs a release whose backups and restores can contain half of a transaction "
-                "across shards: upgrade it, and then take a new backup"
-            )
-            yield finding_of(ADMIN_OUTDATED, address, text)
 
 
 def _remarks(

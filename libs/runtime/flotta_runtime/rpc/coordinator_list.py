@@ -22,8 +22,6 @@ from typing import Final
 import grpc
 import grpc.aio
 from flotta_cluster.cluster_ids import ClusterChoice, mixed_clusters_reason
-from flotta_proto.flotta.cluster_pb2 import CoordinatorStatusRequest
-from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
 from flotta_proto.kvdb.coordinator_pb2 import (
     CoordinatorRoster,
     GetCoordinatorLeaderRequest,
@@ -172,7 +170,7 @@ class CoordinatorList:
 
     async def _ask(self, address: str) -> str | None:
         """The id of the coordinator's cluster; empty if it does not answer or is in no cluster yet. None: it answers
-        with an error, for example because its release knows no cluster ids."""
+        with an error."""
         channel = self._channels[address]
         try:
             leader = await CoordinatorStub(channel.grpc).GetCoordinatorLeader(
@@ -182,15 +180,10 @@ class CoordinatorList:
             self.reached.add(address)
             self.unreachable.discard(address)
             self._answers[address] = leader
-            if leader.cluster_id:
-                return str(leader.cluster_id)
-            status = await ClusterStub(channel.grpc).CoordinatorStatus(  # the coordinator runs an earlier release
-                CoordinatorStatusRequest(), timeout=ASK_S, metadata=channel.metadata
-            )
         except grpc.aio.AioRpcError as error:
             self.reached.discard(address)
             self.unreachable.add(address)
             is_other = error.code() is grpc.StatusCode.UNIMPLEMENTED
             self._failures[address] = "it is not a coordinator" if is_other else error.details() or error.code().name
             return "" if error.code() in _SILENT else None
-        return str(status.cluster_id)
+        return str(leader.cluster_id)

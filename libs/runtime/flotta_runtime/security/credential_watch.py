@@ -24,7 +24,6 @@ IDLE_S: Final = 3.0  # coordinators send something every second
 REACH_S: Final = 0.5  # a machine that is down must not delay the others
 RETRY_S: Final = 0.1
 RETRY_S_MAX: Final = 1.0
-OLD_RELEASE_S: Final = 5.0  # pause after a coordinator whose release has no credentials
 
 
 async def follow_credentials(credentials: Credentials, coordinators: Sequence[str], dial: Dial) -> None:
@@ -38,7 +37,6 @@ async def follow_credentials(credentials: Credentials, coordinators: Sequence[st
         while True:
             hint = ""
             heard = False
-            is_old = False
             try:
                 async for news in _news(channels[address]):
                     heard = True
@@ -52,19 +50,16 @@ async def follow_credentials(credentials: Credentials, coordinators: Sequence[st
             except Unavailable as error:
                 reason = error.message
             except grpc.aio.AioRpcError as error:
-                is_old = error.code() is grpc.StatusCode.UNIMPLEMENTED
                 meant = from_rpc_error(error)
                 hint = meant.leader_hint or "" if isinstance(meant, NotLeader) else ""
                 reason = meant.message
-            if is_old:
-                credentials.none_yet()
-            elif not hint and reason != last_logged:
+            if not hint and reason != last_logged:
                 log.info("the credential stream ended; reopening it", at=address, reason=reason)
                 last_logged = reason
             rotation += 1
             retries = 0 if heard or hint else retries + 1
             address = hint or coordinators[rotation % len(coordinators)]
-            await asyncio.sleep(OLD_RELEASE_S if is_old else backoff(retries, RETRY_S, RETRY_S_MAX))
+            await asyncio.sleep(backoff(retries, RETRY_S, RETRY_S_MAX))
     finally:
         await channels.close()
 

@@ -150,7 +150,7 @@ class Credentials:
     def unenforced(cls) -> Self:
         """The state of a cluster that has no credentials."""
         credentials = cls(SYSTEM_CLOCK)
-        credentials.none_yet()
+        credentials.take(pb.AccessState())
         return credentials
 
     async def known(self) -> None:
@@ -195,11 +195,6 @@ class Credentials:
         self.is_enforced = bool(self._by_name)
         self._first.set()
         self.forget()
-
-    def none_yet(self) -> None:
-        """The coordinators run a release without credentials: everybody is allowed, unless some are known already."""
-        if not self.is_enforced:
-            self.take(pb.AccessState())
 
     def silent_ms(self) -> int:
         """Time since a coordinator was heard; 0 while no credential exists."""

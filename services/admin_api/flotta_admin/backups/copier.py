@@ -23,7 +23,7 @@ from flotta_backup.pitr.choice import ChosenBackup, choose_backup, made_backups
 from flotta_backup.pitr.plan import NotYet
 from flotta_backup.pitr.reading import ArchiveReader, OnCorruption
 from flotta_backup.pitr.restore_points import RestorePoint
-from flotta_backup.restore_plan import RestoreSpec, Target, targets, with_default_replicas
+from flotta_backup.restore_plan import RestoreSpec, Target, with_default_replicas
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.s3_settings import S3Settings
@@ -50,7 +50,7 @@ from flotta_runtime.rpc.server import Dial
 from tenacity import AsyncRetrying, RetryError, retry_if_exception_type, stop_after_attempt, wait_fixed
 
 from flotta_admin.backups.inventory import backup_json
-from flotta_admin.backups.restoring import earlier_coordinators, restored_credentials
+from flotta_admin.backups.restoring import restored_credentials
 from flotta_admin.backups.restoring.archive_restore import RestoreAsOf
 from flotta_admin.backups.restoring.restore import CredentialsRestore, Restore
 from flotta_admin.backups.restoring.restored_tables import RestoreSource, check_unwritten
@@ -228,9 +228,8 @@ class Copier:
         unfinished = await self._coordinators.unfinished()
         state = await self._coordinators.state(all_tables=True)
         begun: dict[str, list[str]] = {}
-        if unfinished is not None:
-            for table in unfinished.tables:
-                begun.setdefault(Path(table.directory).name, []).append(table.name)
+        for table in unfinished.tables:
+            begun.setdefault(Path(table.directory).name, []).append(table.name)
         now_ms = self._clock.wall_ms()
         choose = partial(
             choose_backup, path, spec, until, state, begun, now_ms, store, on_corruption=self._on_corruption
@@ -239,31 +238,20 @@ class Copier:
         path = chosen.path
         manifest = chosen.manifest
         request = pb.BeginCopyRequest(restore=True, directory=str(path), beside=True)
-        if unfinished is None and (spec.credentials or spec.credentials_only):
-            raise PreconditionFailed(
-                "credentials: some coordinators run an older release; upgrade them first",
-                ErrorInfo(ErrorReason.UPGRADE_REQUIRED),
-            )
         if spec.credentials_only:
             restored_credentials.saved_ids(manifest, (), state)
             return PlannedRestore(chosen, (), request, CredentialsRestore(self._coordinators, self._clock, manifest))
-        if unfinished is None:
-            wanted = targets(manifest, spec)
-            earlier_coordinators.check_possible(wanted, state)
-            request.beside = all(target.name != DEFAULT_TABLE for target in wanted)
-            return PlannedRestore(chosen, wanted, request, self._restore(chosen, wanted, spec, remembered=False))
         backup = "" if chosen.wanted is not None else await asyncio.to_thread(files.fingerprint, path)
         wanted = wanted_tables(manifest, spec, backup, unfinished.tables, state)
         if not spec.replication_factor and manifest.cluster_id != state.cluster_id:
             wanted = with_default_replicas(wanted, state, unfinished.table_replicas)
-        earlier_coordinators.check_options(wanted, unfinished)
         if spec.credentials:
             restored_credentials.saved_ids(manifest, wanted, state)
         if any(target.name == DEFAULT_TABLE and not target.resumes for target in wanted):
             await self._check_unwritten(state)
         check_names(wanted, state)
         is_shared = bool(set(begun.get(path.name, ())) - {target.name for target in wanted})
-        copy = await asyncio.to_thread(self._restore, chosen, wanted, spec, remembered=True, is_shared=is_shared)
+        copy = await asyncio.to_thread(self._restore, chosen, wanted, spec, is_shared=is_shared)
         return PlannedRestore(chosen, wanted, request, copy)
 
     async def archived_tables(self, directory: str, at: RestorePoint | None) -> ArchivedTables:
@@ -283,18 +271,16 @@ class Copier:
         wanted: Sequence[Target],
         spec: RestoreSpec,
         *,
-        remembered: bool,
-        is_shared: bool = False,
+        is_shared: bool,
     ) -> Copy:
         """Make the restore of a backup, or of an archive at a point in time.
 
-        `remembered`: the coordinators can remember where an unfinished restore comes from. `is_shared`: another
-        unfinished one comes from there, too. Blocks.
+        `is_shared`: another unfinished restore comes from there, too. Blocks.
         """
         path = chosen.path
 
         def restore(about: str = "", is_fresh: bool = False, is_partial: bool = False) -> Restore:
-            source = RestoreSource(files.fingerprint(path), self._named(path), is_partial) if remembered else None
+            source = RestoreSource(files.fingerprint(path), self._named(path), is_partial)
             return Restore(
                 self._coordinators,
                 self._clock,
@@ -316,7 +302,7 @@ class Copier:
         path = await asyncio.to_thread(self.path, directory)
         listed = await self._coordinators.unfinished()
         named = await asyncio.to_thread(self._named, path)
-        unfinished = listed.tables if listed is not None else []
+        unfinished = listed.tables
         made = await asyncio.to_thread(
             made_backups, path, {path.with_name(Path(table.directory).name) for table in unfinished}
         )

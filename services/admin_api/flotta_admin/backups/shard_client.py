@@ -77,7 +77,6 @@ class ShardClient:
         self._coordinators = coordinators
         self._channels = Channels(dial)
         self._map: coordinator_pb2.ClusterState | None = None
-        self._earlier: set[str] = set()  # addresses of nodes whose earlier release lacks `LoadUnfinished`
 
     async def close(self) -> None:
         await self._channels.close()
@@ -112,23 +111,15 @@ class ShardClient:
 
         return await self._with_retries(shard_id, once, idle_timer, replicas=True)
 
-    async def load(self, shard_id: str, rows: bytes, group_time_ms: int, *, group_id: int = 0) -> int:
-        """Write rows into a shard; returns how many it did not have before the last attempt. With `group_id`, only the
-        shard of this Raft group accepts them, and only while its table accepts no writes of clients. A node of an
-        earlier release, which lacks `LoadUnfinished`, checks neither."""
+    async def load(self, shard_id: str, rows: bytes, group_time_ms: int, *, group_id: int) -> int:
+        """Write rows into a shard; returns how many it did not have before the last attempt. Only the shard of this
+        Raft group accepts them, and only while its table accepts no writes of clients."""
         request = pb.LoadRequest(shard_id=shard_id, rows=rows, group_time_ms=group_time_ms, group_id=group_id)
 
         async def once(address: str) -> int:
             link = self._channels[address]
             stub = BackupsStub(link.grpc)
-            if group_id and address not in self._earlier:
-                try:
-                    return (await stub.LoadUnfinished(request, metadata=link.metadata, timeout=LOAD_TIMEOUT_S)).rows
-                except grpc.aio.AioRpcError as failure:
-                    if failure.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                        raise
-                    self._earlier.add(address)
-            return (await stub.Load(request, metadata=link.metadata, timeout=LOAD_TIMEOUT_S)).rows
+            return (await stub.LoadUnfinished(request, metadata=link.metadata, timeout=LOAD_TIMEOUT_S)).rows
 
         return await self._with_retries(shard_id, once, _IdleTimer(), replicas=False)
 

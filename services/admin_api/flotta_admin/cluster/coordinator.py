@@ -190,10 +190,7 @@ class CoordinatorClient:
 
     async def notes(self) -> list[ClusterFinding]:
         request = cluster_pb2.ListNotesRequest()
-        try:
-            listed = await self._send(cluster_pb2_grpc.ClusterStub, lambda stub: stub.ListNotes, request)
-        except PreconditionFailed:  # a coordinator of an earlier release has no notes
-            return []
+        listed = await self._send(cluster_pb2_grpc.ClusterStub, lambda stub: stub.ListNotes, request)
         return findings_of_notes(listed)
 
     async def findings(self) -> tuple[coordinator_pb2.ClusterState, tuple[ClusterFinding, ...]]:
@@ -270,14 +267,10 @@ class CoordinatorClient:
         """Operations and their progress."""
         return await self._send(operator_pb2_grpc.OperatorStub, lambda stub: stub.ListJobs, request)
 
-    async def unfinished(self) -> operator_pb2.ListUnfinishedResponse | None:
-        """Tables that are only partly restored. None if some coordinators run a release without resumable restores."""
+    async def unfinished(self) -> operator_pb2.ListUnfinishedResponse:
+        """Tables that are only partly restored."""
         request = operator_pb2.ListUnfinishedRequest()
-        try:
-            response = await self._send(operator_pb2_grpc.OperatorStub, lambda stub: stub.ListUnfinished, request)
-        except PreconditionFailed:  # a coordinator of an earlier release
-            return None
-        return response if response.available else None
+        return await self._send(operator_pb2_grpc.OperatorStub, lambda stub: stub.ListUnfinished, request)
 
     async def gateways(self) -> gateways_pb2.GatewayList:
         """The gateways and admin services that have announced themselves lately, and those that have fallen silent."""
@@ -326,18 +319,12 @@ class CoordinatorClient:
     async def sizes(self, table_id: str = "") -> sizes_pb2.ReadSizesResponse:
         """The sizes and rates of all tables, or of one table and its shards."""
         request = sizes_pb2.ReadSizesRequest(table_id=table_id, with_shards=bool(table_id))
-        try:
-            return await self._send(sizes_pb2_grpc.SizesStub, lambda stub: stub.Read, request)
-        except PreconditionFailed:  # a coordinator of an earlier release, which knows no sizes
-            return sizes_pb2.ReadSizesResponse()
+        return await self._send(sizes_pb2_grpc.SizesStub, lambda stub: stub.Read, request)
 
     async def mirrors(self) -> mirror_pb2.ListMirrorsResponse:
         """Tables that follow tables of another cluster."""
         request = mirror_pb2.ListMirrorsRequest()
-        try:
-            return await self._send(mirror_pb2_grpc.MirrorsStub, lambda stub: stub.List, request)
-        except PreconditionFailed:  # a coordinator of an earlier release, which has no mirrors
-            return mirror_pb2.ListMirrorsResponse()
+        return await self._send(mirror_pb2_grpc.MirrorsStub, lambda stub: stub.List, request)
 
     async def change_mirror(self, method: str, request: Any) -> mirror_pb2.MirrorResponse:
         """Request an idempotent change of a mirror. `method` is the name of a method of
@@ -352,8 +339,8 @@ class CoordinatorClient:
         return (await self._access_news(access_pb2.WatchRequest())).state
 
     async def dated_credentials(self) -> access_pb2.AccessNews:
-        """With every acknowledged change, and a date. A coordinator of an earlier release gives neither. A date
-        before a map that this client had seen proves a rollback, so the client then accepts the older map."""
+        """With every acknowledged change, and a date. A date before a map that this client had seen proves a
+        rollback, so the client then accepts the older map."""
         seen_version = self.seen_version
         news = await self._access_news(access_pb2.WatchRequest(dated=True))
         if news.date.time_ms and news.date.map_version < seen_version:

@@ -164,23 +164,16 @@ class KeyClient:
         async with self._value_slot():
             await self._write(token, _KV["Put"], kv_tables_pb2.PutRequest(table=table, put=put))
 
-    async def rewrite(
-        self, token: str, table: str, key: bytes, value: bytes | None, left_ms: int, version: int
-    ) -> None:
-        """Like `put`, but keep the expiry time. An older cluster refuses that, and gets the TTL `left_ms`.
-        Without a value, nothing changes."""
+    async def rewrite(self, token: str, table: str, key: bytes, value: bytes | None, version: int) -> None:
+        """Like `put`, but keep the expiry time. Without a value, nothing changes."""
         same = txn_pb2.Compare(key=key, target=txn_pb2.Compare.VERSION, version=version)
         if value is None:
             if not await self.commit(token, table, txn_pb2.Txn(compares=[same])):
                 raise VersionMismatch("the key has another version")
             return
-        rewrite = txn_pb2.Step(rewrite=txn_pb2.PutStep(key=key, value=value, ttl_ms=left_ms))
-        try:
-            async with self._value_slot():
-                is_same = await self.commit(token, table, txn_pb2.Txn(compares=[same], success=[rewrite]))
-        except (errors.InvalidArgument, errors.PreconditionFailed):  # for any other reason, the put is refused too
-            await self.put(token, table, key, value, left_ms, version)
-            return
+        rewrite = txn_pb2.Step(rewrite=txn_pb2.PutStep(key=key, value=value))
+        async with self._value_slot():
+            is_same = await self.commit(token, table, txn_pb2.Txn(compares=[same], success=[rewrite]))
         if not is_same:
             raise VersionMismatch("the key has another version")
 

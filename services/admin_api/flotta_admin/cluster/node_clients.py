@@ -84,13 +84,10 @@ class NodeCommands(NodeCalls):
             return "refuses our internal token"
         return (await asyncio.to_thread(probe_port, self._tls, address)).mismatch
 
-    async def caught_up(self, address: str, shard_ids: Sequence[str]) -> storage_pb2.CaughtUpResponse | str | None:
-        """Which replicas of these shards lack entries, or why there is no answer; None from an earlier release, which
-        does not know the question."""
+    async def caught_up(self, address: str, shard_ids: Sequence[str]) -> storage_pb2.CaughtUpResponse | str:
+        """Which replicas of these shards lack entries, or why there is no answer."""
         request = storage_pb2.CaughtUpRequest(shard_ids=shard_ids)
         answer = await self._ask(address, "CaughtUp", request, CAUGHT_UP_TIMEOUT_S)
-        if isinstance(answer, grpc.aio.AioRpcError) and answer.code() is grpc.StatusCode.UNIMPLEMENTED:
-            return None
         return _or_reason(answer)
 
     async def digest(self, address: str, shard_id: str) -> storage_pb2.ReplicaDigest | str:

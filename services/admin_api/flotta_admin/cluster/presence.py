@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from flotta_cluster.errors import ServiceError
-from flotta_cluster.health.kinds import BACKUP_FAILED, travels_as_advice
+from flotta_cluster.health.kinds import travels_as_advice
 from flotta_proto.flotta.gateways_pb2 import AdminService
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_runtime.beats import next_beat
@@ -55,9 +55,7 @@ class AdminPresence:
             del self._mine.advice[:]
             notices = (NodeNotice(kind=kind, text=f"{who}: {text}") for kind, text in self._notices().items())
             for notice in fit_notices(notices, who):
-                # Coordinators of 0.9.0 lack `advice`, but know that a failed backup is only a note.
-                is_advice = travels_as_advice(notice.kind) and notice.kind != BACKUP_FAILED
-                (self._mine.advice if is_advice else self._mine.notices).append(notice)
+                (self._mine.advice if travels_as_advice(notice.kind) else self._mine.notices).append(notice)
             try:
                 await self._coordinators.announce(self._mine)
                 refused = ""

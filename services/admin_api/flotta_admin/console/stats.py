@@ -99,8 +99,6 @@ class MetricsReader:
         except TimeoutError:
             return f"did not respond within {ANSWER_S:.0f} s"
         except grpc.aio.AioRpcError as error:
-            if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-                return "runs an older release that does not record metrics"
             return f"did not respond: {error.details() or error.code().name}"
 
 

@@ -24,7 +24,6 @@ from flotta_admin.models.checks import MayRestart
 from flotta_admin.operations import restart_rules as rules
 from flotta_admin.operations.coordinator_recovery import RecoveryCommands
 
-LAG_MAX: Final = 1_000  # entries that a replica of an earlier release may lack
 MACHINE: Final = "machine:"  # a prefix, because a node or coordinator may be named after its machine
 
 
@@ -89,22 +88,4 @@ async def _behind(
     answer = await orders.caught_up(node.address, shard_ids)
     if isinstance(answer, str):
         return {"": f"it is not responding: {answer}"}
-    if answer is not None:
-        return {shard.shard_id: f"{node_id} is catching up: {shard.reason}" for shard in answer.behind}
-    lags = await asyncio.gather(*(_lags(orders, state, node_id, shard_id) for shard_id in shard_ids))
-    return {shard_id: why for shard_id, why in zip(shard_ids, lags, strict=True) if why}
-
-
-async def _lags(orders: NodeCommands, state: coordinator_pb2.ClusterState, node_id: str, shard_id: str) -> str:
-    """What a replica of an earlier release lacks. Such a node cannot say it, so its index is compared with the
-    leader's."""
-    leader = state.nodes.get(state.shards[shard_id].leader)
-    if leader is None:
-        return "no leader is known"
-    first, own = await asyncio.gather(
-        orders.survey(leader.address, shard_id), orders.survey(state.nodes[node_id].address, shard_id)
-    )
-    if first is None or own is None:
-        return f"{node_id} or its leader is not responding"
-    lag = first.last_index - own.applied_index
-    return f"{node_id} is catching up: it is {lag:,} entries behind" if lag > LAG_MAX or not own.applied_index else ""
+    return {shard.shard_id: f"{node_id} is catching up: {shard.reason}" for shard in answer.behind}

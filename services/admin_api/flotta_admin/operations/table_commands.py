@@ -61,9 +61,6 @@ async def set_shard_count(coordinators: CoordinatorClient, name: str, num_shards
 
 
 async def set_replication_factor(coordinators: CoordinatorClient, name: str, replicas: int) -> Order:
-    if name == DEFAULT_TABLE:  # a request that coordinators of all releases know
-        order = operator_pb2.SetReplicationFactorRequest(replication_factor=replicas)
-        return convert.order(await coordinators.order("SetReplicationFactor", order))
     request = operator_pb2.SetTableReplicationFactorRequest(table=name, replication_factor=replicas)
     return convert.order(await coordinators.order("SetTableReplicationFactor", request))
 

@@ -30,7 +30,6 @@ from flotta_coordinator.leader_findings import leader_findings
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, refuse_bad_argument, require_text
 from flotta_coordinator.node_starts import NodeStarts
 from flotta_coordinator.probes.address_probe import AddressProbe
-from flotta_coordinator.roster.service_reports import reported_version
 
 DECISIONS_DEFAULT = 100
 ID_CHARS_SHOWN = 128
@@ -121,7 +120,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         session.releases[node.node_id] = request.release[:RELEASE_CHARS_MAX]
         session.tls_modes[node.node_id] = request.tls_mode[:RELEASE_CHARS_MAX]
         session.map_versions[node.node_id] = request.map_version
-        session.roster_versions[node.node_id] = reported_version(request)
+        session.roster_versions[node.node_id] = request.roster_version
         session.advice[node.node_id] = wire.notices(request.advice)
         session.indexes.take(node.node_id, request.indexes)
         session.rule_waits.take(request.rules)

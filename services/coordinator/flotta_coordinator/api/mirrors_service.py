@@ -53,10 +53,6 @@ from flotta_coordinator.member import (
 )
 
 REPORTED_MS: Final = 10_000  # gateways report every 5 s
-OLD_GATEWAY: Final = (
-    "a gateway of this cluster runs a release that cannot import request ids, so a retried write could be applied "
-    "twice: upgrade it to let the promotion continue, or cancel the promotion"
-)
 
 
 class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
@@ -212,8 +208,6 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
             raise InvalidArgument(f"options: {staying[0]} does not move with a table")
         command = mirror_commands.CommitMirror(request.table_id, request.began, request.moved_at, **options)
         _check_indexes_built(self._member, self._member.store.state().tables.get(request.table_id))
-        if not request.has_request_ids and not is_done(self._member, command):
-            raise PreconditionFailed(OLD_GATEWAY, ErrorInfo(ErrorReason.UPGRADE_REQUIRED))
         return _answer(await self._submit(command))
 
     @at_leader()

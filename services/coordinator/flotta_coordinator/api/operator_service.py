@@ -192,47 +192,16 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
             self._member.leadership.require()
             await self._member.pipeline.submit(end_of_silent(running, SILENT_MS))
 
-    # The next three create the tables of a restore while some coordinator runs an earlier release.
-
-    @at_leader()
-    async def CreateForRestore(self, request: pb.CreateForRestoreRequest, context: Context) -> pb.OrderResponse:
-        return await self._submit_with_nodes(wire.record_of(copy_commands.CreateForRestore, request), context)
-
-    @at_leader()
-    async def CreateTablesForRestore(
-        self, request: pb.CreateTablesForRestoreRequest, context: Context
-    ) -> pb.OrderResponse:
-        return await self._create_for_restore(request, context, tags=False)
-
-    @at_leader()
-    async def CreateTablesWithTagsForRestore(
-        self, request: pb.CreateTablesForRestoreRequest, context: Context
-    ) -> pb.OrderResponse:
-        return await self._create_for_restore(request, context, tags=True)
-
-    async def _create_for_restore(
-        self, request: pb.CreateTablesForRestoreRequest, context: Context, *, tags: bool
-    ) -> pb.OrderResponse:
-        tables = tuple(
-            copy_commands.TableForRestore(table.name, table.num_shards, table.replication_factor, tags and table.tags)
-            for table in request.tables
-        )
-        command = copy_commands.CreateTablesForRestore(request.number, tables, request.revision_base)
-        return await self._submit_with_nodes(command, context)
-
     # --- restores that can be interrupted -----------------------------------------------------------------------------
 
     @at_leader()
     async def ListUnfinished(self, request: pb.ListUnfinishedRequest, context: Context) -> pb.ListUnfinishedResponse:
         await self._member.ready_session()
         state = await self._member.fresh(context)
-        level = self._member.level()
         return pb.ListUnfinishedResponse(
             tables=wire.unfinished(state),
             available=True,
-            keeps_grow=True,
-            keeps_leader_zone=True,
-            level=level,
+            level=self._member.level(),
             table_replicas=self._table_replicas,
         )
 

@@ -30,7 +30,6 @@ from flotta_coordinator.core.commands.table_commands import (
     InitShards,
     StageTable,
 )
-from flotta_coordinator.core.node_addresses import NodeAddresses
 from flotta_coordinator.core.placement import awaited, candidates
 from flotta_coordinator.core.results import Applied, CommandRejection, RejectCode
 from flotta_coordinator.core.state import ClusterState, NodeStatus
@@ -81,21 +80,18 @@ def _avoided(state: ClusterState, doubt: Doubt, is_unfit: IsUnfit) -> tuple[str,
     return unfit if len(unfit) < len(node_ids) else tuple(filter(doubt, node_ids))
 
 
-def with_own_address(
-    state: ClusterState, command: ClusterCommand, known: NodeAddresses | None = None
-) -> ClusterCommand:
+def with_own_address(state: ClusterState, command: ClusterCommand) -> ClusterCommand:
     """The command, without a registered address for a node that has joined.
 
     Processes send the internal token to the addresses of such nodes, and registering needs no more than the admin key.
-    So only the node itself changes its address, by a hello or a heartbeat. It also keeps its zone while it is ALIVE,
-    unless the leader knows that it reports none.
+    So only the node itself changes its address, by a hello or a heartbeat. It also keeps its zone while it is ALIVE.
     """
     if not isinstance(command, RegisterNode):
         return command
     node = state.nodes.get(command.node_id)
     if node is None or not node.store_id or not isinstance(apply(state, command, 0), Applied):
         return command
-    keeps_zone = node.status is NodeStatus.ALIVE and not (known is not None and known.reports_no_place(node.node_id))
+    keeps_zone = node.status is NodeStatus.ALIVE
     return replace(command, address=node.address, zone=node.zone if keeps_zone else command.zone)
 
 

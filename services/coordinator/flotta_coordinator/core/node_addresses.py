@@ -96,11 +96,6 @@ class NodeAddresses:
             seen.failing_ms = now_ms
         seen.asked_ms, seen.problem, seen.found = now_ms, problem, seen.found or not problem
 
-    def reports_no_place(self, node_id: str) -> bool:
-        """Was the node heard lately without an address and a zone, as nodes of early releases are?"""
-        seen = self._reports.get(node_id)
-        return seen is not None and seen.place is None
-
     def found(self, node_id: str) -> bool:
         """May the node get its first replicas? If it reports an address, it must have answered there before."""
         seen = self._reports.get(node_id)

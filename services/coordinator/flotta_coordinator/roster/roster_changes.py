@@ -28,7 +28,7 @@ from flotta_coordinator.group import GROUP
 from flotta_coordinator.leadership import LeaderSession
 from flotta_coordinator.member import CoordinatorMember, reply_of
 from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
-from flotta_coordinator.roster.service_reports import why_services_are_not_ready, why_services_are_too_old
+from flotta_coordinator.roster.service_reports import why_services_are_not_ready
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,8 +103,6 @@ class RosterChanges:
                 raise PreconditionFailed(
                     f"add: machine {machine.name} is leaving the cluster", ErrorInfo(ErrorReason.NODE_DRAINING)
                 )
-        if reason := why_services_are_too_old(state, member.leadership.require(), member.clock.monotonic_ms()):
-            raise PreconditionFailed(reason, ErrorInfo(ErrorReason.UPGRADE_REQUIRED))
         voters = set(map(node_of, self.members().voters))
         return begin_command(state, change.roster.members, change.target, change.answers, voters, member.level())
 

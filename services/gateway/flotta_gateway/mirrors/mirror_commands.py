@@ -33,7 +33,6 @@ from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.mirrors import rejoins
 from flotta_gateway.mirrors.gone_sources import Absence, Fate, judge
-from flotta_gateway.mirrors.mirrored_indexes import method_to_set
 from flotta_gateway.mirrors.replication.coordinator_calls import CoordinatorCalls
 from flotta_gateway.mirrors.replication.local_shard import Landed, LocalShard
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
@@ -134,11 +133,9 @@ class MirrorCommands:
                 await self._run_command("Rejoin", rejoin)
                 return ""
             await self._check_unused(source, current)
-            is_limited = source.HasField("anonymous") and source.anonymous < Right.ADMIN
-            method = "CreateLimited" if is_limited else "Create"
             file_bytes = await self._parts.source.file_bytes(cluster_id, source.table_id)
             request = CreateMirrorRequest(cluster_id=cluster_id, source=source, file_bytes=file_bytes)
-            await self._run_command(method, request)
+            await self._run_command("Create", request)
         except (MirrorFailure, RequestFailed, ServiceError) as failure:
             return str(failure)
         return ""
@@ -190,7 +187,7 @@ class MirrorCommands:
         if there is not None and (indexes := new_indexes(mirror, there)) is not None:
             await table.trust.check()  # the list of tables may be the first answer that comes from older disks
             request = SetMirrorIndexesRequest(table_id=mirror.table.table_id, indexes=indexes)
-            return await self._run_command(method_to_set(indexes), request)
+            return await self._run_command("SetIndexes", request)
         return False
 
     async def _end_loop(self, table: TableMirror, there: SourceTables) -> bool:

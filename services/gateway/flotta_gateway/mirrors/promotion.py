@@ -30,9 +30,9 @@ from flotta_proto.flotta.tables_pb2 import SetTableOptionsResponse
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, MirrorOf
 
 from flotta_gateway.coordinators import CoordinatorChannels
-from flotta_gateway.core.mirror_failures import MovedOn, SourceDoubtful, SourceRefused
+from flotta_gateway.core.mirror_failures import MovedOn, SourceDoubtful
 from flotta_gateway.dispatch.node_call import RequestFailed
-from flotta_gateway.mirrors.mirrored_indexes import method_to_set, offered_indexes
+from flotta_gateway.mirrors.mirrored_indexes import offered_indexes
 from flotta_gateway.mirrors.replication.coordinator_calls import COMMAND_TIMEOUT_MS
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
 from flotta_gateway.mirrors.replication.shard_supervisor import MirrorShard
@@ -41,14 +41,6 @@ from flotta_gateway.mirrors.replication.table_plan import SourceTables
 from flotta_gateway.mirrors.replication.table_proofs import all_or_first_failure
 
 REACH_MS: Final = 60_000
-NO_REQUEST_IDS: Final = (
-    "the source runs a release that cannot hand over request ids, so a retried write could be applied twice: "
-    "upgrade it to let the promotion continue, or cancel the promotion"
-)
-OLD_NODES: Final = (
-    "a storage node of this cluster runs a release that cannot import request ids, so a retried write could be applied "
-    "twice: upgrade it to let the promotion continue, or cancel the promotion"
-)
 
 
 class MirrorPromotion:
@@ -118,7 +110,7 @@ class MirrorPromotion:
     async def _set_indexes(self, indexes: Sequence[IndexDefinition]) -> None:
         if indexes or self._table.mirror.indexes:
             request = SetMirrorIndexesRequest(table_id=self._table.mirror.table.table_id, indexes=indexes)
-            await self._coordinators.call(MirrorsStub, method_to_set(indexes), request, self._in(COMMAND_TIMEOUT_MS))
+            await self._coordinators.call(MirrorsStub, "SetIndexes", request, self._in(COMMAND_TIMEOUT_MS))
 
     async def _commit(self, of: MirrorOf) -> None:
         table = self._table
@@ -150,18 +142,8 @@ class MirrorPromotion:
             return page.next
 
     async def _import_page(self, shard: MirrorShard, cursor: bytes) -> RequestIds:
-        try:
-            page = await shard.source.request_ids(cursor)
-        except SourceRefused as refused:
-            if refused.code is KvCode.INVALID_ARGUMENT:
-                raise PreconditionFailed(NO_REQUEST_IDS) from refused
-            raise
-        try:
-            await shard.local.import_ids(page)
-        except RequestFailed as refused:
-            if refused.failure.unknown_kind:
-                raise PreconditionFailed(OLD_NODES) from refused
-            raise
+        page = await shard.source.request_ids(cursor)
+        await shard.local.import_ids(page)
         return page
 
     def _report_reached(self) -> None:

@@ -35,7 +35,6 @@ ROUND_CALLERS_MAX: Final = 256
 # Nodes grant leases shard by shard. If a round's did not fit, the last shards would refuse every caller.
 ROUND_LEASES_MAX: Final = 1_024
 WAITING_MAX: Final = 16_384  # for the same tables
-REST_MS_MAX: Final = 200
 _NO_CUT: Final = "the shards of this table kept changing while the snapshot was opened: try again"
 _LATE: Final = "the snapshot was not opened in time: a shard is unavailable or overloaded"
 
@@ -105,13 +104,7 @@ class SharedCuts(TableSnapshots):
         PRESENTED.set(subject.presented)
         try:
             while callers := list(islice(filter(_is_waiting, line.callers), self._round_size(subject.tables))):
-                began_ms = self._clock.monotonic_ms()
                 await self._round(subject.tables, callers)
-                if unserved := list(filter(_is_waiting, callers)):
-                    # An older node has a lease only for the first caller, and lets no transaction pass a hold. So the
-                    # others get their own cuts, and transactions get as much time as these cuts took.
-                    await asyncio.gather(*(self._round(subject.tables, [caller]) for caller in unserved))
-                    await asyncio.sleep(min(self._clock.monotonic_ms() - began_ms, REST_MS_MAX) / 1000)
         finally:
             line.task = None
 
@@ -139,9 +132,8 @@ class SharedCuts(TableSnapshots):
             for pauses in count():
                 request.waited_ms = self._clock.monotonic_ms() - began_ms
                 opened = await self._open_tables(opening, tables, request, deadline_ms)
-                # An older node does not hold a table with one shard, but it can confirm the view.
                 views = [view for table in opened for view in table.views if view.part.view]
-                parts = [view.part for view in views if view.reply.is_held or len(tables) > 1]
+                parts = [view.part for view in views if view.reply.is_held]
                 if None not in await self._confirm(parts, deadline_ms):
                     break
                 opening.discard()

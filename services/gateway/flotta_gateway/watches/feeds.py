@@ -68,8 +68,8 @@ W = TypeVar("W", bound=FeedWatcher)
 class _FeedRequest(Generic[W]):
     """The running request of a reading, or the timer of the next one."""
 
-    __slots__ = ("address", "began_ms", "call", "failures", "has_advanced", "leader_is_older", "reading", "replied",
-                 "sent_ms", "timer", "too_old", "tried")  # fmt: skip
+    __slots__ = ("address", "began_ms", "call", "failures", "has_advanced", "reading", "replied", "sent_ms",
+                 "timer", "too_old", "tried")  # fmt: skip
 
     def __init__(self, reading: Reading[W], began_ms: float) -> None:
         self.reading = reading
@@ -81,7 +81,6 @@ class _FeedRequest(Generic[W]):
         self.tried: set[str] = set()  # replicas that cannot return these changes
         self.replied: set[str] = set()  # those of them that have said so themselves
         self.too_old: ServiceError | None = None  # set once a replica no longer knows these changes
-        self.leader_is_older = False  # the leader's release knows no watches
         self.has_advanced = True  # by the last answer; otherwise the next request waits for a change
         self.failures = 0
 
@@ -224,8 +223,7 @@ class Feed(Generic[W]):
         request.too_old = None
         request.tried.clear()
         request.replied.clear()
-        if not request.leader_is_older:
-            request.address = ""
+        request.address = ""
         reading = request.reading
         changes: Sequence[Change] = answer.changes
         self._rate.add(len(changes))
@@ -243,8 +241,7 @@ class Feed(Generic[W]):
             self._on_split(self, answer.split, self._finish(reading))
         else:
             now_ms = self._clock.monotonic_ms()
-            # Nodes of earlier releases do not say that changes are left, but a long answer suggests it.
-            has_more = answer.newest > answer.upto or len(value) > ANSWER_BYTES_MAX // 2
+            has_more = answer.newest > answer.upto
             every_ms = FAST_EVERY_MS if self._rate.is_fast(now_ms) and not has_more else EVERY_MS
             every_ms = max(every_ms, len(self._watchers) // WATCHERS_PER_MS)
             self._send_after(request, request.sent_ms + every_ms - now_ms)
@@ -266,8 +263,6 @@ class Feed(Generic[W]):
         if gone is not None:
             self._end_all(gone)
             return
-        if failure.code is KvCode.INVALID_ARGUMENT and not request.address:
-            request.leader_is_older = True
         is_busy = failure.code is KvCode.RATE_LIMITED  # it may be the only replica that knows the changes
         if (request.address and not is_busy) or failure.code is KvCode.INVALID_ARGUMENT:
             text = f"no replica of {failure.shard_id or 'a shard'} can return its changes: {failure.message}"

@@ -1,8 +1,7 @@
 """The write gate of a shard: the one decision on which writes it takes now, in Python and in its lane. Pure.
 
 Invariants:
-- A lane takes only what Python would log at once, and with the same bytes. The one exception is the first retry of a
-  decide that has met a lock (`LeaderHolds.note_locked_decide`).
+- A lane takes only what Python would log at once, and with the same bytes.
 - An open lane is a copy of the gate. The Raft host drops it by itself at a new term, and at a log entry that may change
   the shard. Code that tightens any other fact must call `ReplicaTable.gate_changed`.
 """
@@ -48,7 +47,6 @@ class GateFacts:
     is_draining: bool  # its open parts, before a split, a seal or a cut
     reserved_keys: frozenset[bytes] | None  # None: the reservations may delay any write
     has_claims: bool  # of waiting requests, to which new parts must yield
-    has_locked_retries: bool  # see `LeaderHolds.note_locked_decide`
     has_group_time: bool  # until then a finish must have no stamp, but a lane gives it one
 
 
@@ -125,6 +123,6 @@ def _no_takes(facts: GateFacts, rule: TableRule, read_only: Refusal | None) -> R
 def _lane_rule(facts: GateFacts, *, is_held: bool) -> LaneRule | None:
     if facts.is_paused or facts.is_corrupt or facts.reserved_keys is None:
         return None
-    may_decline_parts = is_held or facts.has_claims or facts.has_locked_retries
+    may_decline_parts = is_held or facts.has_claims
     takes_parts = facts.has_group_time and not may_decline_parts
     return LaneRule(takes_parts, facts.has_unique_index, facts.strict_indexes, facts.reserved_keys)

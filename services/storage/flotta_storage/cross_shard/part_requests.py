@@ -125,8 +125,6 @@ class PartRequests:
         if declined is None and gate.is_held and not self._passes_holds(request, replica):
             declined = Verdict(kind=Verdict.STALE, is_held=True)
         version = _version_of(asked)
-        if declined is None and asked.attempt.id in replica.holds.locked_attempts:
-            declined = Verdict(kind=Verdict.STALE, is_locked=True)
         parking = self._shards.parking
         may_yield = declined is None and not has_waited and parking.has_claims(replica)
         yields = may_yield and parking.is_claimed(replica, _claim_of(asked, replica), request.ticket)
@@ -134,7 +132,6 @@ class PartRequests:
             if asked.attempt.home_group != replica.group:  # the home has merged, and a later shard has its name
                 return replies.moved(request, self._shards.hints)
             if yields and not asked.has_conflict:
-                self._shards.note_locked(replica, request)
                 return replies.locked(request)
             asked.is_declined = declined is not None
             if asked.is_declined:
@@ -183,8 +180,6 @@ class PartRequests:
                 answers.append(replies.without_result(request, outcome, hints))
             elif isinstance(result := outcome.result, TxnOutcome):
                 answers.append(txn_reply(request, result, hints, now_ms, replica.machine.group_time_ms()))
-                if answers[-1].locked:
-                    self._shards.note_locked(replica, request)
             else:
                 value = b"" if result is None else result.SerializeToString()
                 if declined is not None and result.kind == Verdict.STALE:

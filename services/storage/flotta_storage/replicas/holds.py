@@ -9,13 +9,11 @@ Both keep their age when they retry, so the oldest always succeeds. Neither wait
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 HOLD_MS: Final = 1_000
-LOCKED_ATTEMPTS_MAX: Final = 256
 RESHAPING: Final = 0  # the holder for splits and merges; a cut holds under the number of its view
 
 
@@ -43,8 +41,6 @@ class LeaderHolds:
     is_stuck: bool = False  # a part has been open for long, so a hold would only stop others in vain
     stuck_vote: int = 0  # of the newest such part
     pause: WritePause | None = None
-    locked_attempts: deque[bytes] = field(default_factory=lambda: deque(maxlen=LOCKED_ATTEMPTS_MAX))
-    no_lane_until_ms: int = 0
     committing: dict[int, Collection[bytes]] = field(default_factory=dict)  # keys by ticket (`Parking.hand_over`)
     _holds: dict[int, _Hold] = field(default_factory=dict)
 
@@ -57,14 +53,6 @@ class LeaderHolds:
         self._holds.pop(holder, None)
         if self.pause is not None:
             self.pause.leave(holder)
-
-    def note_locked_decide(self, attempt_id: bytes, now_ms: int) -> None:
-        """A gateway of release 0.4.0 retries a decide that met a lock, and keeps its own locks, which can deadlock.
-        So Python declines the retry. If a lane took the retry instead, it must not take the next one."""
-        if attempt_id in self.locked_attempts:
-            self.no_lane_until_ms = now_ms + HOLD_MS
-        else:
-            self.locked_attempts.append(attempt_id)
 
     def committers_of(self, key: bytes) -> list[int]:
         return [ticket for ticket, keys in self.committing.items() if key in keys]

@@ -12,8 +12,7 @@ from flotta_cluster.hashing import has_tags
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
 from flotta_consensus.groups import Groups
-from flotta_proto.flotta.cross_shard_pb2 import Decide
-from flotta_proto.flotta.storage_pb2 import DECIDE, DELETE, GET, PUT, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, Operation, Reply
 
 from flotta_storage.core.ledger import stored_part
 from flotta_storage.core.limits import Limits
@@ -85,7 +84,6 @@ class ShardAccess:
             is_draining=holds.is_held(now_ms) or self.hints.is_sealing(replica.group),
             reserved_keys=self.parking.reserved_keys(replica),
             has_claims=self.parking.has_claims(replica),
-            has_locked_retries=now_ms < holds.no_lane_until_ms,
             has_group_time=replica.machine.group_time_ms() > 0,
         )
         return decide_gate(facts)
@@ -157,12 +155,6 @@ class ShardAccess:
             if lag > READ_LAG_ENTRIES_MAX:
                 return replies.unavailable(request, f"this replica of {replica.shard_id} is {lag:,} entries behind")
         return None
-
-    def note_locked(self, replica: Replica, request: Operation) -> None:
-        """Call this when a well-formed request that may be a decide is answered with `locked`."""
-        if request.kind == DECIDE:
-            replica.holds.note_locked_decide(Decide.FromString(request.value).attempt.id, self.groups.now_ms())
-            self.replicas.gate_changed(replica)
 
     def wait_until_ms(self, request: Operation) -> int:
         """How long a request waits for locks, so that its sender still learns why it failed."""

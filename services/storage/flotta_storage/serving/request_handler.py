@@ -229,8 +229,6 @@ class RequestHandler:
                 answers.append(replies.done(request, result.SerializeToString(), time_ms=now_ms))
             elif isinstance(result, TxnOutcome):
                 answers.append(txn_reply(request, result, hints, now_ms, group_ms))
-                if answers[-1].locked and replica is not None:
-                    self._shards.note_locked(replica, request)
             else:
                 answers.append(replies.written(request, result, hints, now_ms, group_ms))
         self._observer.answered(answers)

@@ -28,9 +28,6 @@ from flotta._core.request_ids import WriteIds
 from flotta._core.requests.attempts import Attempts
 from flotta._core.transactions.txn_accesses import TableAccesses
 from flotta._core.transactions.txn_routing import shards_of
-from flotta.transport.methods import service
-
-_COMMIT_SHARED = service(pb, "CrossShard", "shared commits")["CommitShared"]
 
 
 async def commit_blind(
@@ -77,7 +74,7 @@ class _BlindCommit(SharedCommit[pb.CrossShardResponse]):
         retry_fields = cross_shard.retry_fields_of(self._home_id)
         sent_s = time.monotonic()
         response: pb.CrossShardResponse = await calls.cluster.exchange(
-            _COMMIT_SHARED, request, attempts, changes=True, retry_fields=retry_fields
+            cross_shard.COMMIT_ACROSS, request, attempts, changes=True, retry_fields=retry_fields
         )
         ids.heard(response)
         if attempts.in_doubt and response.status.code == Status.RATE_LIMITED:

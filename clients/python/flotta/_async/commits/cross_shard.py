@@ -37,11 +37,9 @@ from flotta.errors import (
     OutcomeUnknownError,
     PreconditionFailedError,
 )
-from flotta.transport.methods import Method, service
+from flotta.transport.methods import service
 
-_COMMIT_ACROSS = service(pb, "CrossShard", "transactions across shards")["Commit"]
-_COMMIT_KEYED = service(pb, "CrossShard", "transactions with a request_id")["CommitKeyed"]
-_COMMIT_QUERIED = service(pb, "CrossShard", "queries in transactions")["CommitQueried"]
+COMMIT_ACROSS = service(pb, "CrossShard", "transactions across shards")["Commit"]
 NO_OPTIONS = pb.CrossShardRequest()
 _NO_QUERIES: TableQueries = {}
 LAYOUTS_MAX = 1_000
@@ -126,7 +124,7 @@ async def _across_shards(
     try:
         response: pb.CrossShardResponse = await until_known(
             calls,
-            _method_of(options, queries),
+            COMMIT_ACROSS,
             request,
             attempts,
             writes=writes,
@@ -149,7 +147,7 @@ async def retry_in_doubt(
 ) -> pb.CrossShardResponse:
     """Continue a shared commit under its request id."""
     response: pb.CrossShardResponse = await until_known(
-        calls, _COMMIT_ACROSS, request, attempts, writes=True, proves_nothing=_is_not_ok, retry_fields=retry_fields
+        calls, COMMIT_ACROSS, request, attempts, writes=True, proves_nothing=_is_not_ok, retry_fields=retry_fields
     )
     return response
 
@@ -171,13 +169,6 @@ def note_tables(cluster: Cluster, names: Iterable[str], response: pb.CrossShardR
 def retry_fields_of(home_id: str) -> bytes:
     """An outdated id is safe: a retry then ends with an unknown outcome."""
     return pb.CrossShardRequest(retry_table_id=home_id).SerializeToString()
-
-
-def _method_of(options: pb.CrossShardRequest, queries: TableQueries) -> Method:
-    """An older gateway refuses a method that it does not know, but would drop a field."""
-    if queries:
-        return _COMMIT_QUERIED
-    return _COMMIT_KEYED if options.idempotency_key else _COMMIT_ACROSS
 
 
 async def _home_id(calls: AsyncCalls, commit: pb.CrossShardRequest, attempts: Attempts) -> str:

@@ -7,9 +7,8 @@ from functools import partial
 from typing import Any
 
 from flotta_cluster.errors import InvalidArgument
-from flotta_cluster.indexes.definitions import is_extended, statuses_in
+from flotta_cluster.indexes.definitions import statuses_in
 from flotta_cluster.indexes.queries import set_range
-from flotta_cluster.requests.scan_options import SCAN_OPTIONS, is_extended_scan
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanResponse
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
@@ -18,7 +17,6 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta._async.calls import AsyncCalls
 from flotta._core.indexes.client_indexes import indexes_of
 from flotta._core.messages import raise_unless_read
-from flotta._core.paging.cursors import CURSORS
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
@@ -26,21 +24,12 @@ from flotta.errors import NoIndexError
 from flotta.transport.methods import service
 
 _METHODS = service(pb, "Indexes", "secondary indexes") | service(pb, "IndexQueries", "secondary indexes")
-_CREATE_EXTENDED = _METHODS["CreateExtended"]._replace(
-    feature="strict indexes, or indexes over lists, decimals, naive datetimes or strings that ignore case"
-)
 _QUERY = _METHODS["Query"]._replace(parse=ScanReply)
-_QUERY_EXTENDED = _METHODS["QueryExtended"]._replace(parse=ScanReply, feature=SCAN_OPTIONS)
-_QUERY_FROM = _METHODS["QueryFrom"]._replace(parse=ScanReply, feature=CURSORS)
 _NOT_FOUND = Status.NOT_FOUND
 
 
 async def send_query(calls: AsyncCalls, query: pb.QueryRequest, attempts: Attempts) -> ScanReply:
     """Sends the range along if this client has seen the index, which spares the gateway's Python."""
-    scan = query.scan
-    method = _QUERY_EXTENDED if query.any_of or is_extended_scan(scan) else _QUERY
-    if scan.HasField("seek"):
-        method = _QUERY_FROM
     table = query.table
     known = indexes_of(calls.connections)
     seen = known.definitions.get((table, query.index))
@@ -49,7 +38,7 @@ async def send_query(calls: AsyncCalls, query: pb.QueryRequest, attempts: Attemp
     else:
         with suppress(InvalidArgument):  # the gateway decides that, because the index may have been replaced
             set_range(query, seen.index, seen.serialised)
-    reply: ScanReply = await calls.cluster.exchange(method, query, attempts, table=table)
+    reply: ScanReply = await calls.cluster.exchange(_QUERY, query, attempts, table=table)
     definition = reply.columns.index_definition
     if definition and (seen is None or definition != seen.serialised):
         known.keep_definition(table, query.index, definition)
@@ -97,9 +86,8 @@ async def get_status(calls: AsyncCalls, name: str, attempts: Attempts) -> pb.Ind
 
 async def send_create(calls: AsyncCalls, index: IndexDefinition, attempts: Attempts, index_id: int = 0) -> None:
     """With `index_id`, declares that index again."""
-    method = _CREATE_EXTENDED if is_extended(index) else _METHODS["Create"]
     request = pb.CreateIndexRequest(table=calls.table, index=index, index_id=index_id)
-    await calls.cluster.exchange(method, request, attempts, changes=True, outlasts_overload=True)
+    await calls.cluster.exchange(_METHODS["Create"], request, attempts, changes=True, outlasts_overload=True)
 
 
 async def send_drop(calls: AsyncCalls, index: IndexDefinition, attempts: Attempts) -> None:

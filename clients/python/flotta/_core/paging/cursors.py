@@ -22,7 +22,6 @@ from flotta._core import arguments
 from flotta._core.paging.pages import ScanReply
 from flotta.errors import InvalidArgumentError
 
-CURSORS: Final = "cursors"  # completes "... does not support"
 CURSOR_CHARS_MAX: Final = 4_096
 ROW: Final = b"r"  # the row with the sort key, which belongs to neither side
 GAP: Final = b"g"  # just below the sort key, so every row is on one side

@@ -7,8 +7,7 @@
 4. Load each row into the shard that owns its key.
 
 Clients cannot write to the tables before every row is there. An interrupted restore resumes when it is requested again,
-since loading the same rows twice changes nothing. Both hold only if all coordinators run releases with resumable
-restores (`earlier_coordinators.py`).
+since loading the same rows twice changes nothing.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.resource_scope import ResourceScope
 from flotta_runtime.saved_rows import SavedRow, encode_row
 
-from flotta_admin.backups.restoring import earlier_coordinators, restored_credentials, restored_tables
+from flotta_admin.backups.restoring import restored_credentials, restored_tables
 from flotta_admin.backups.restoring.restored_permissions import describe_access, missing_credentials
 from flotta_admin.backups.restoring.restored_tables import RestoreSource
 from flotta_admin.backups.restoring.restored_versions import revision_base
@@ -93,9 +92,9 @@ class Batches:
 
 
 class Restore:
-    """A restore of `wanted`, which `copier.py` carries out. `source` is None if the coordinators cannot remember it
-    (`earlier_coordinators.py`). `about` is added to the outcome. `is_fresh`: this request has just made the backup, so
-    its files are only checked while they are loaded. `has_begun`: tables may have been created."""
+    """A restore of `wanted`, which `copier.py` carries out. `about` is added to the outcome. `is_fresh`: this request
+    has just made the backup, so its files are only checked while they are loaded. `has_begun`: tables may have been
+    created."""
 
     def __init__(
         self,
@@ -103,7 +102,7 @@ class Restore:
         clock: Clock,
         directory: Path,
         wanted: Sequence[Target],
-        source: RestoreSource | None,
+        source: RestoreSource,
         about: str = "",
         *,
         is_fresh: bool = False,
@@ -146,21 +145,18 @@ class Restore:
             operation.done = count
         else:
             await _verify(directory, wanted, operation)
-        await _check_free_space(self._coordinators, avoids_full_nodes=self._source is not None)
+        await _check_free_space(self._coordinators)
         above = revision_base(manifest.revision, manifest.ended_ms, self._clock.wall_ms())
         credentials = CredentialsRestore(self._coordinators, self._clock, manifest, wanted)
         if self._credentials:
             await credentials.check()
         self.has_begun = True
         try:
-            if self._source is None:
-                await earlier_coordinators.make_tables(self._coordinators, operation.number, wanted, above)
-            else:
-                operation.file_bytes = await restored_tables.make_tables(
-                    self._coordinators, client, operation.number, self._source, manifest, wanted, above, directory
-                )
+            operation.file_bytes = await restored_tables.make_tables(
+                self._coordinators, client, operation.number, self._source, manifest, wanted, above, directory
+            )
         except (Timeout, Unavailable) as error:  # the tables may exist by now
-            raise RestoreBroken(f"{reason(error)}; {_remains(self._source, wanted)}") from error
+            raise RestoreBroken(f"{reason(error)}; {_remains(wanted)}") from error
         try:
             shards = await _led_shards(self._coordinators, wanted)
             restored = f"; {await credentials.run(client, operation)}" if self._credentials else ""
@@ -169,16 +165,13 @@ class Restore:
             await self._load(client, operation, directory, wanted, shards, expired)
             said = outcome(manifest, wanted, self._clock.wall_ms(), expired.total)
             said += self._about + expired.describe() + restored
-            if self._source is None:
-                await earlier_coordinators.finish(self._coordinators, wanted)
-            else:
-                state = await self._coordinators.state(all_tables=True)
-                access = await self._coordinators.credentials()
-                said += "" if self._credentials else missing_credentials(manifest, state, access)
-                said += describe_access(manifest, wanted, state, access)
-                await restored_tables.finish(self._coordinators, operation.number, said[:OUTCOME_CHARS_MAX])
+            state = await self._coordinators.state(all_tables=True)
+            access = await self._coordinators.credentials()
+            said += "" if self._credentials else missing_credentials(manifest, state, access)
+            said += describe_access(manifest, wanted, state, access)
+            await restored_tables.finish(self._coordinators, operation.number, said[:OUTCOME_CHARS_MAX])
         except (ServiceError, OSError, ExceptionGroup) as error:
-            raise RestoreBroken(f"{reason(error)}; {_remains(self._source, wanted)}") from error
+            raise RestoreBroken(f"{reason(error)}; {_remains(wanted)}") from error
         return said
 
     async def _load(
@@ -198,9 +191,8 @@ class Restore:
 
             async def send(index: int, encoded: bytes) -> None:
                 target = into[index]
-                group_id = target.detail.group_id if self._source is not None else 0
                 try:
-                    await client.load(target.shard_id, encoded, group_time_ms, group_id=group_id)
+                    await client.load(target.shard_id, encoded, group_time_ms, group_id=target.detail.group_id)
                 except AlreadyExists as error:
                     if not table.resumes:
                         raise
@@ -262,10 +254,8 @@ class CredentialsRestore:
         """The credentials stay; the same request completes them."""
 
 
-def _remains(source: RestoreSource | None, wanted: Sequence[Target]) -> str:
+def _remains(wanted: Sequence[Target]) -> str:
     """What an interrupted restore leaves, and what to do about it."""
-    if source is None:
-        return earlier_coordinators.remains(wanted)
     names = name_some([target.name for target in wanted])
     return f"{names} may be incomplete and will reject writes: run the same restore again to resume it"
 
@@ -297,13 +287,13 @@ async def _verify(directory: Path, wanted: Sequence[Target], operation: RunningO
         operation.done += 1
 
 
-async def _check_free_space(coordinators: CoordinatorClient, *, avoids_full_nodes: bool) -> None:
+async def _check_free_space(coordinators: CoordinatorClient) -> None:
     """PreconditionFailed if the tables would be placed on a nearly full disk, which would refuse their rows."""
     nodes = [
         node for _, node in sorted((await coordinators.state_with_notices()).nodes.items()) if node.status == ALIVE
     ]
     full = [notice.text for node in nodes for notice in node.detail.notices if notice.kind == DISK_NEARLY_FULL]
-    if full and (len(full) == len(nodes) or not avoids_full_nodes):
+    if full and len(full) == len(nodes):
         raise PreconditionFailed(f"{full[0]}; nothing was changed", ErrorInfo(ErrorReason.DISK_FULL))
 
 

@@ -208,7 +208,7 @@ async def find_outdated(
 ) -> list[OldBackup]:
     """The backups beside this directory that a new one there replaces; `retention.py` explains the others."""
     unfinished = await coordinators.unfinished()
-    needed = {table.backup for table in unfinished.tables} if unfinished is not None else set()
+    needed = {table.backup for table in unfinished.tables}
     backups = await asyncio.to_thread(old_backups.beside, directory)
     return outdated(backups, cluster_id, saved, needed, before_ms, has_all=has_all)
 

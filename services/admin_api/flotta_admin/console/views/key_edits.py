@@ -178,7 +178,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
                 raise VersionMismatch("")
             ttl_ms = forms.ttl_of(typed.life, typed.number, typed.unit, expires_ms, clock.wall_ms())
             if typed.life == forms.KEEP and ttl_ms:
-                await client.rewrite(viewer.token, table, wanted, value, ttl_ms, version)
+                await client.rewrite(viewer.token, table, wanted, value, version)
             elif value is None:
                 await client.touch(viewer.token, table, wanted, ttl_ms, version)
             else:

@@ -146,7 +146,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     async def _unfinished(directory: str) -> list[str]:
         """The tables that lack keys of this backup. Without any, the same request would restore all of it."""
         unfinished = await context.coordinators.unfinished()
-        names = [table.name for table in unfinished.tables if table.directory == directory] if unfinished else []
+        names = [table.name for table in unfinished.tables if table.directory == directory]
         if not names:
             raise NotFound(f"There is no unfinished restore from {directory!r:.150}.")
         return names

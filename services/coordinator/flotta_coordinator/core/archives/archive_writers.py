@@ -69,26 +69,17 @@ def without_writer(expected: Archives, admins: Sequence[AdminService]) -> tuple[
 
 
 def stopped_archives(expected: Archives, admins: Sequence[AdminService]) -> Iterator[ClusterFinding]:
-    """An admin service of an earlier release may be the writer, as after a rollback. Then the finding is a note."""
-    older = [admin.address for admin in admins if not admin.HasField("archive")]
     for place in without_writer(expected, admins):
         archive = expected[place]
         if not archive.stopped_ms:
             continue
-        if older:
-            text = (
-                f"the archive in {place} cannot be monitored, because admin service {min(older)} runs an earlier "
-                "release: upgrade it, or check `flotta archive`"
-            )
-        else:
-            since = format_time(archive.stopped_ms // 1000 * 1000)
-            text = (
-                f"no admin service writes the archive in {place} (detected at {since}; the last was {archive.writer}), "
-                "so newer changes cannot be restored: start one with that `archive` setting or, if you turned "
-                "archiving off, run `flotta archive --end`"
-            )
-        finding = finding_of(ARCHIVE_STOPPED, place, text)
-        yield finding.as_note() if older else finding
+        since = format_time(archive.stopped_ms // 1000 * 1000)
+        text = (
+            f"no admin service writes the archive in {place} (detected at {since}; the last was {archive.writer}), "
+            "so newer changes cannot be restored: start one with that `archive` setting or, if you turned "
+            "archiving off, run `flotta archive --end`"
+        )
+        yield finding_of(ARCHIVE_STOPPED, place, text)
 
 
 def with_other_writers(notice: NodeNotice, admin: AdminService, admins: Sequence[AdminService]) -> NodeNotice:

@@ -59,8 +59,8 @@ class TableForRestore:
 
 @dataclass(frozen=True, slots=True)
 class CreateForRestore(ClusterCommand):
-    """Create the shards of `default` for a restore whose backup was found complete. `RestoreTables` replaces this
-    command, except while some processes run an earlier release."""
+    """Create the shards of `default` for a restore whose backup was found complete. Only logs of earlier
+    releases have this command; `RestoreTables` replaces it."""
 
     number: int
     num_shards: int

@@ -43,8 +43,6 @@ class CrossShardService(CrossShardServicer):
         return await self._serve(request, context)
 
     async def CommitQueried(self, request: CrossShardRequest, context: Any) -> CrossShardResponse:
-        if not self._gateway.settings.cross_shard_transactions:
-            return _turned_off(QUERIES_DISABLED)
         return await self._serve(request, context)
 
     async def Reserve(self, request: CrossShardRequest, context: Any) -> CrossShardResponse:
@@ -54,7 +52,7 @@ class CrossShardService(CrossShardServicer):
         self, request: CrossShardRequest, context: Any, *, only_reserves: bool = False
     ) -> CrossShardResponse:
         if not self._gateway.settings.cross_shard_transactions:
-            return _turned_off(DISABLED)
+            return _turned_off(QUERIES_DISABLED if any(table.queries for table in request.tables) else DISABLED)
         try:
             if only_reserves:
                 return await self._commits.reserve(request, self._gateway.deadline_ms(context))

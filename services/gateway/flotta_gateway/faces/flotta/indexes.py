@@ -11,7 +11,7 @@ from typing import Any
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError, Unavailable, Unfinished
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.indexes.definitions import check_index_name, has_extended_fields, is_extended
+from flotta_cluster.indexes.definitions import check_index_name, has_extended_fields
 from flotta_cluster.indexes.queries import set_range
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.request_checks import check_context
@@ -37,7 +37,7 @@ class FlottaIndexesService(CoordinatorProxy, IndexesServicer):
 
     async def Create(self, request: pb.CreateIndexRequest, context: Any) -> Any:
         await self._authorize_change(request, context)
-        return await self._ask("CreateExtended" if is_extended(request.index) else "Create", request, context)
+        return await self._ask("Create", request, context)
 
     async def CreateExtended(self, request: pb.CreateIndexRequest, context: Any) -> Any:
         return await self.Create(request, context)

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Final
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
-from flotta_cluster.errors import InvalidArgument, PreconditionFailed, ServiceError
+from flotta_cluster.errors import InvalidArgument, ServiceError
 from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE, QueueKeys, queue_name_fault
 from flotta_cluster.requests.request_checks import check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
@@ -20,7 +20,7 @@ from flotta_proto.flotta.storage_pb2 import QUEUE_STATS, Operation
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_gateway.core.scans import Residue, missing_residues
-from flotta_gateway.dispatch.node_call import NodeCall, RequestFailed, answers_to, status_after
+from flotta_gateway.dispatch.node_call import NodeCall, RequestFailed, answers_to
 from flotta_gateway.dispatch.shard_calls import ShardCall
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import checked
@@ -46,13 +46,6 @@ class QueueStatisticsService(QueueStatisticsServicer):
             page = await self._count_page(request, self._gateway.deadline_ms(context))
         except (ServiceError, RequestFailed) as error:
             status = self._gateway.refusal(error, context, request.table)
-            if isinstance(error, RequestFailed) and error.failure.unknown_kind:
-                status = status_after(
-                    PreconditionFailed(
-                        "queues need a newer release: upgrade the storage nodes",
-                        ErrorInfo(ErrorReason.UPGRADE_REQUIRED),
-                    )
-                )
             return ListQueuesResponse(status=status)
         page.status.code = Status.OK
         page.queues.sort(key=lambda queue: queue.name)

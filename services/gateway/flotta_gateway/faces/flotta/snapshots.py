@@ -65,7 +65,8 @@ class SnapshotsService(SnapshotsServicer):
             else:
                 snapshots = await self._open_cut(tables, deadline_ms, context.peer())
         except (ServiceError, RequestFailed) as error:
-            return OpenTablesResponse(status=self._gateway.refusal(error, context))
+            table = (request.tables[0] or DEFAULT_TABLE) if len(request.tables) == 1 else ""
+            return OpenTablesResponse(status=self._gateway.refusal(error, context, table))
         return OpenTablesResponse(status=Status(code=Status.OK), snapshots=snapshots)
 
     async def _open_cut(self, tables: list[str], deadline_ms: float, client: str) -> list[Snapshot]:

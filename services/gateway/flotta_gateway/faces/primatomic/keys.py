@@ -5,26 +5,24 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any, Final
-from uuid import uuid4
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
-from flotta_cluster.errors import KvCode, PreconditionFailed
+from flotta_cluster.errors import PreconditionFailed
 from flotta_cluster.permissions import ANONYMOUS, Right
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_cluster.tables import namespace_rows
 from flotta_cluster.tables.namespaces import table_of_namespace
-from flotta_proto.flotta.storage_pb2 import DELETE, PUT, READ_TXN, Operation
+from flotta_proto.flotta.storage_pb2 import DELETE, PUT
 from flotta_proto.flotta.tables_pb2 import CreateNamespaceRequest as Order
 from flotta_proto.flotta.tables_pb2 import CreateTableResponse
 from flotta_proto.flotta.tables_pb2_grpc import NamespacesStub
-from flotta_proto.flotta.txn_pb2 import Compare, GetStep, PutStep, Step, Txn
+from flotta_proto.flotta.txn_pb2 import Compare, PutStep, Step, Txn
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.primatomic import kv_pb2 as pb
 from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceServicer
 
 from flotta_gateway.core.missing import MissingKey
-from flotta_gateway.dispatch.node_call import RequestFailed, reply_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.primatomic.namespace_access import check, checked_key, namespace_table, request_id_of
 from flotta_gateway.faces.primatomic.rows import NamespaceRows, TooManyRows
@@ -120,28 +118,16 @@ class KeyValueService(KeyValueServiceServicer):
 
     async def _replace(self, table: str, key: bytes, row: kv.KeyValue, value: bytes, context: Any) -> bool:
         """Give the row another value, and keep its expiry time. Returns False if the row has changed."""
-        options = kv.WriteOptions(if_version_equals=row.version)
         if row.expire_time_ms:
             is_same = Compare(key=key, target=Compare.VERSION, version=row.version)
             txn = Txn(compares=[is_same], success=[Step(rewrite=PutStep(key=key, value=value))])
-            try:
-                return (await self._rows.commit(table, key, txn, self._gateway.deadline_ms(context))).succeeded
-            except RequestFailed as error:
-                if error.failure.code not in (KvCode.INVALID_ARGUMENT, KvCode.PRECONDITION_FAILED):
-                    raise
-            # An older node refuses the step. A refusal for any other reason is repeated for the put.
-            options.ttl_ms = max(1, row.expire_time_ms - await self._time_ms(table, key, context))
+            return (await self._rows.commit(table, key, txn, self._gateway.deadline_ms(context))).succeeded
+        options = kv.WriteOptions(if_version_equals=row.version)
         status = (await self._put(table, kv.PutRequest(key=key, value=value, options=options), context)).status
         if status.code in (kv.Status.VERSION_MISMATCH, kv.Status.NOT_FOUND):
             return False
         check(status)
         return True
-
-    async def _time_ms(self, table: str, key: bytes, context: Any) -> int:
-        """The time of the shard, by which keys expire. A shard returns it only for requests with an id."""
-        txn = Txn(success=[Step(get=GetStep(key=key, keys_only=True))])
-        read = Operation(kind=READ_TXN, key=key, value=txn.SerializeToString(), request_id=uuid4().hex)
-        return (await reply_to(self._gateway.dispatcher, table, read, self._gateway.deadline_ms(context))).time_ms
 
     async def _put(self, table: str, put: kv.PutRequest, context: Any) -> kv.PutResponse:
         return kv.PutResponse.FromString(await self._rows.respond(PUT, table, put, self._gateway.deadline_ms(context)))

@@ -19,7 +19,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from itertools import count
 from typing import Any, Final
 
@@ -217,14 +216,7 @@ class LockBroker:
         return LockRequest(gateway=self._gateway, number=next(self._numbers), **fields)
 
     async def _sent(self, request: LockRequest, deadline_ms: float) -> LockAnswer:
-        try:
-            reply = await reply_to(self._dispatcher, self.table, _operation(request), deadline_ms)
-        except RequestFailed as failed:
-            failure = failed.failure
-            if failure.unknown_kind:
-                text = "a storage node runs a release without locks: upgrade it"
-                raise RequestFailed(replace(failure, code=KvCode.UNAVAILABLE, message=text)) from failed
-            raise
+        reply = await reply_to(self._dispatcher, self.table, _operation(request), deadline_ms)
         return LockAnswer.FromString(reply.value)
 
     def _submit(self, request: LockRequest, done: Callable[[Reply | Failure], None]) -> None:

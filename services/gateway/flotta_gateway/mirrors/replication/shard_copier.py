@@ -43,10 +43,9 @@ from flotta_gateway.mirrors.replication.idle_waits import WAIT_MS, IdleWaits
 from flotta_gateway.mirrors.replication.kept_rows import Keeping, RowKeeper
 from flotta_gateway.mirrors.replication.local_shard import Landed, LocalShard
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
-from flotta_gateway.mirrors.replication.source_checks import has_lost_change, newest_change, why_doubtful
+from flotta_gateway.mirrors.replication.source_checks import newest_change, why_doubtful
 from flotta_gateway.mirrors.replication.source_lineage import SourceLineage
 from flotta_gateway.mirrors.replication.source_proofs import (
-    check_newest_row,
     prove_rows,
     prove_takeover,
 )
@@ -299,15 +298,8 @@ class ShardCopier:
         """Raise SourceDoubtful if the shard must not continue from where it is."""
         async with self._parts.throttle.there:
             self._newest = await check_source(self._source, at)
-            log = await self._lineage.verify()
+            await self._lineage.verify()
         self._parts.throttle.answered()
-        if log.named:
-            return
-        if has_lost_change(log, at):
-            await self._prove(at)
-        elif log.terms and not newest_change(at) and (at.whole or at.key) and self._newest > at.revision:
-            async with self._parts.copying:  # it scans the shard
-                await check_newest_row(self._source, self._local, at, log)
 
     async def _prove(self, at: Progress) -> None:
         """Raise SourceDoubtful unless the source once had the rows that this copy has brought."""

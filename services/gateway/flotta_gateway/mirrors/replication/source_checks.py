@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from flotta_cluster.witnesses import has_all_keys
 from flotta_proto.flotta.mirror_pb2 import Progress, TermLog
 from flotta_proto.flotta.watch_pb2 import Change
 
@@ -27,17 +26,15 @@ UNPROVEN: Final = (
 )
 NOT_TAKEN_OVER: Final = f"the source has gone back to a state from before it took this table over: {_ADVICE}"
 
-
-def has_restarted_before(log: TermLog, revision: int, time_ms: int) -> bool:
-    """Whether a source of a release up to 0.9.0 shows that it lost the change with this revision and time: a leader
-    that started after the change began its term at or before it."""
-    own_terms = (term for term in log.terms if has_all_keys(term, log.shard_index, log.shard_count))
-    return any(term.leader_started_ms > time_ms and term.first_revision <= revision for term in own_terms)
+TOO_OLD: Final = "the source runs a release before 0.10.0, which a mirror cannot follow safely: upgrade the source"
 
 
-def has_lost_change(log: TermLog, at: Progress) -> bool:
-    """Whether the source's terms show that it has lost the newest change of a mirror's shard."""
-    return bool(newest_change(at)) and has_restarted_before(log, at.changed, at.changed_ms)
+def is_before_0_10(log: TermLog) -> bool:
+    """Whether a node of a release before 0.10.0 has answered. Later ones name their terms. While their upgrade is
+    held, they list only the running leader, with a term that no entry has recorded after its start."""
+    if log.named:
+        return False
+    return len(log.terms) != 1 or log.terms[0].first_revision != log.terms[0].logged_revision
 
 
 def has_run_since(log: TermLog, time_ms: int) -> bool:

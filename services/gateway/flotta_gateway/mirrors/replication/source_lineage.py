@@ -28,7 +28,7 @@ class SourceLineage:
     """Checks that each answer of the source continues the history that the mirror's shard has copied.
 
     The witnesses of a mirror's shard with these keys, and of the answers that it is about to take. Without any, as
-    with Armada or a source of a release up to 0.9.0, every answer is admitted. `admit_term` raises unless the
+    with Armada or a source whose upgrade to 0.10.0 is held, every answer is admitted. `admit_term` raises unless the
     other shards of the mirror agree to a new term (`table_trust.py`).
     """
 

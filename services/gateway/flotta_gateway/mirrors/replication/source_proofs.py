@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from flotta_proto.flotta.mirror_pb2 import Progress, TermLog
+from flotta_proto.flotta.mirror_pb2 import Progress
 
-from flotta_gateway.core.mirror_failures import MirrorFailure, SourceDoubtful
+from flotta_gateway.core.mirror_failures import SourceDoubtful
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.mirrors.replication.source_checks import (
     NOT_TAKEN_OVER,
     UNPROVEN,
-    has_lost_change,
-    has_restarted_before,
     has_run_since,
     newest_change,
 )
@@ -27,10 +25,7 @@ async def prove_rows(
     if lineage.witness is not None or await check_history(source, at):
         return
     revision = newest_change(at)
-    if has_lost_change(log, at):
-        row = await local.newest_row(end)  # an older row does not outweigh that: the lost changes may be deletions
-        is_proven = row is not None and row.version == revision and await source.has_row(row)
-    elif revision and has_run_since(log, at.changed_ms):
+    if revision and has_run_since(log, at.changed_ms):
         is_proven = True
     else:
         row = await local.newest_row(end, without=lineage.witnesses)
@@ -39,22 +34,10 @@ async def prove_rows(
         raise SourceDoubtful(UNPROVEN)
 
 
-async def check_newest_row(source: FollowedShard, local: LocalShard, at: Progress, log: TermLog) -> None:
-    """Raise SourceDoubtful if a source of a release up to 0.9.0 shows that it has lost the newest row here. That row
-    stands in for the newest change if the source had forgotten its changes before the copy, and has had none since."""
-    row = await local.newest_row(at.key)
-    if row is None or not has_restarted_before(log, row.version, row.update_time_ms):
-        return
-    if not await source.has_row(row):  # a restored row is older than all terms of its shard
-        raise SourceDoubtful(UNPROVEN)
-
-
 async def prove_takeover(source: FollowedShard, local: LocalShard) -> None:
     """Raise SourceDoubtful unless the source's shard has ended its mirror, which it does after the last change of a
     planned move. Its coordinators' word is not enough: the shard may have been recovered since, or have older disks."""
     log = await source.terms()
-    if not log.time_ms:
-        raise MirrorFailure("a storage node of the source runs a release without rejoins: upgrade it")
     row = await local.newest_row(b"")  # its version exposes a source whose last promotion was an earlier one
     if not log.promoted_ms or (row is not None and row.version > await source.revision()):
         raise SourceDoubtful(NOT_TAKEN_OVER)

@@ -24,9 +24,21 @@ from flotta_proto.flotta.watch_pb2 import Row
 from flotta_proto.kvdb.gateway_pb2 import STRONG, KeyValue, Status
 from flotta_runtime.clock import Clock
 
-from flotta_gateway.core.mirror_failures import SourceChanging, SourceDoubtful, SourceHistoryGone, SourceRefused
+from flotta_gateway.core.mirror_failures import (
+    MirrorFailure,
+    SourceChanging,
+    SourceDoubtful,
+    SourceHistoryGone,
+    SourceRefused,
+)
 from flotta_gateway.core.scans import Residue
-from flotta_gateway.mirrors.replication.source_checks import newest_change, why_doubtful, why_other_history
+from flotta_gateway.mirrors.replication.source_checks import (
+    TOO_OLD,
+    is_before_0_10,
+    newest_change,
+    why_doubtful,
+    why_other_history,
+)
 from flotta_gateway.mirrors.replication.steps import CopiedPage
 
 PAGE_ROWS: Final = 2_048
@@ -122,14 +134,16 @@ class SourceShard:
         return CopiedPage(rows, part.rest, part.revision)
 
     async def terms(self) -> TermLog:
-        """The shard's term log, which it keeps from the first call on. Empty if the source's release has none."""
+        """The shard's term log, which it keeps from the first call on."""
         try:
             reply = await self._reply(Operation(kind=TERMS), ANSWER_MS)
         except SourceRefused as refused:
             if refused.code is KvCode.INVALID_ARGUMENT:
-                return TermLog()
+                raise MirrorFailure(TOO_OLD) from refused
             raise
         log = TermLog.FromString(reply.value)
+        if is_before_0_10(log):
+            raise MirrorFailure(TOO_OLD)
         self._check((log.shard_index, log.shard_count), may_have_split=True)
         return log
 

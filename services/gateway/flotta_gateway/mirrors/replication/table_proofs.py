@@ -13,7 +13,7 @@ from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 from flotta_gateway.core.mirror_failures import MirrorFailure, SourceChanging, SourceDoubtful
 from flotta_gateway.mirrors.replication.local_shard import Landed, LocalShard
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
-from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, has_lost_change, why_doubtful
+from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, why_doubtful
 from flotta_gateway.mirrors.replication.source_lineage import SourceLineage
 from flotta_gateway.mirrors.replication.source_proofs import prove_rows, prove_takeover
 from flotta_gateway.mirrors.replication.source_shard import FollowedShard, check_history, check_source
@@ -84,7 +84,7 @@ class TableProofs:
             for other in range(index % shared, source_shards, shared):  # the shards that may have keys of this one
                 if doubt := why_doubtful(shard.progress, revisions[other]):
                     raise SourceDoubtful(doubt)
-                if not shows_all(logs[other], shard.witnesses) or has_lost_change(logs[other], shard.progress):
+                if not shows_all(logs[other], shard.witnesses):
                     raise SourceDoubtful(UNPROVEN)
 
     async def _check_witnesses(self, pair: ShardPair) -> int:

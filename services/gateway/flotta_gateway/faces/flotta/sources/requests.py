@@ -207,10 +207,8 @@ class SourceRequests:
 
 
 def _knows_changes(reply: Reply) -> bool:
-    """Whether a reply to CHANGES is worth passing on. A node of a release without watches answers INVALID_ARGUMENT."""
-    if reply.code != Status.OK:
-        return reply.code != Status.INVALID_ARGUMENT
-    return not ShardChanges.FromString(reply.value).compacted
+    """Whether a reply to CHANGES is worth passing on."""
+    return reply.code != Status.OK or not ShardChanges.FromString(reply.value).compacted
 
 
 def _short_enough(reply: Reply) -> Reply:
