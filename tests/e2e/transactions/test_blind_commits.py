@@ -12,7 +12,7 @@ from flotta._async.channels import AsyncChannels
 from flotta._async.commits import shared_commits
 from flotta._async.scheduling import batching
 from flotta.transport.status import lost
-from flotta_proto.flotta.txn_pb2 import CrossShardResponse
+from flotta_proto.flotta.txn_pb2 import CrossShardRequest, CrossShardResponse
 
 from tests.harness.cluster.dev_process import dev
 
@@ -68,7 +68,8 @@ def fail_shared_requests(monkeypatch, *faults):
     left = list(faults)
 
     async def call(channels, address, rpc, *rest):
-        fault = left.pop(0) if left and rpc.path.endswith("/CommitShared") else None
+        is_shared = rpc.path.endswith("CrossShard/Commit") and CrossShardRequest.FromString(rpc.message).shared_shards
+        fault = left.pop(0) if left and is_shared else None
         if fault in ("RATE_LIMITED", "PERMISSION_DENIED"):
             rpc.reply = CrossShardResponse(status={"code": fault}).SerializeToString()
             return rpc

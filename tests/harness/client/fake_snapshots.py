@@ -9,8 +9,6 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.txn_pb2_grpc import SnapshotsServicer
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-from tests.harness.client.fake_tables import _none
-
 
 class FakeSnapshots(SnapshotsServicer):
     """Each table has one shard, whose id is the table's name."""
@@ -18,11 +16,17 @@ class FakeSnapshots(SnapshotsServicer):
     def __init__(self, gateway: Any) -> None:
         self._gateway = gateway
 
-    async def Open(self, request: pb.OpenRequest, context: Any) -> pb.OpenResponse:
-        if self._rows_of(request.table) is None:
-            return pb.OpenResponse(status=_none(request))
-        part = pb.Snapshot.Part(shard_id=request.table, view=1, shard_count=1)
-        return pb.OpenResponse(status=Status(code=Status.OK), snapshot=pb.Snapshot(parts=[part]))
+    async def OpenTables(self, request: pb.OpenTablesRequest, context: Any) -> pb.OpenTablesResponse:
+        if request.strict:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "the fake gateway has only plain snapshots")
+        response = pb.OpenTablesResponse(status=Status(code=Status.OK))
+        for table in request.tables:
+            if self._rows_of(table) is None:
+                return pb.OpenTablesResponse(
+                    status=Status(code=Status.NO_TABLE, message=f"there is no table {table!r}")
+                )
+            response.snapshots.add().parts.add(shard_id=table, view=1, shard_count=1)
+        return response
 
     async def Scan(self, request: pb.ScanRequest, context: Any) -> Any:
         return await self._rows_of(request.snapshot.parts[0].shard_id).Scan(request.scan, context)
@@ -30,10 +34,8 @@ class FakeSnapshots(SnapshotsServicer):
     async def Close(self, request: pb.CloseRequest, context: Any) -> pb.CloseResponse:
         return pb.CloseResponse()
 
-    async def OpenTables(self, request: Any, context: Any) -> Any:
-        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "the fake gateway has only plain snapshots and scans")
-
-    Read = ScanExtended = ScanFrom = OpenTables
+    async def Read(self, request: pb.ScanRequest, context: Any) -> Any:
+        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "the fake gateway has only plain scans")
 
     def _rows_of(self, table: str) -> Any:
         return self._gateway if table == "default" else self._gateway.tables.rows.get(table)

@@ -109,12 +109,6 @@ class FakeTableKv(kv_tables_pb2_grpc.KvServicer):
         table = self._tables.rows.get(request.table)
         return kv_pb2.ScanResponse(status=_none(request)) if table is None else await table.Scan(request.scan, context)
 
-    async def ScanExtended(self, request: Any, context: Any) -> Any:
-        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "the fake gateway has no offsets or limits of counts")
-
-    async def ScanFrom(self, request: Any, context: Any) -> Any:
-        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "the fake gateway has no cursors")
-
     async def GetAll(self, request: Any, context: Any) -> Any:
         self._tables.get_alls.append(len(request.items))
         results = [kv_pb2.BatchResult(get=await self.Get(item, context)) for item in request.items]

@@ -10,10 +10,12 @@ from typing import Any
 import grpc
 import grpc.aio
 from flotta_proto.flotta import cluster_pb2
+from flotta_proto.flotta.access_pb2_grpc import add_AccessServicer_to_server
 from flotta_proto.kvdb import coordinator_pb2 as cp
 from flotta_proto.kvdb import coordinator_pb2_grpc as cp_grpc
 
 from scripts.free_ports import free_port
+from tests.harness.gateway.fake_access import NoCredentials
 from tests.harness.gateway.fake_node import FakeNode, FakeShards
 
 
@@ -26,7 +28,6 @@ class FakeCoordinator(cp_grpc.CoordinatorServicer):
         self.hang = False
         self.watchable = True
         self.records = True  # send records to those who ask for them, else ids only
-        self.tells_cluster = True  # also without its map; earlier releases do not
         self.notices: list[cp.NodeNotice] = []
         self.notes: list[cluster_pb2.Note] = []  # empty: like a release that sends none
         self.leads = True  # otherwise there is no leader to serve the map
@@ -40,6 +41,7 @@ class FakeCoordinator(cp_grpc.CoordinatorServicer):
     async def start(self, port: int = 0) -> FakeCoordinator:
         self._server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
         cp_grpc.add_CoordinatorServicer_to_server(self, self._server)
+        add_AccessServicer_to_server(NoCredentials(), self._server)
         list_notes = grpc.unary_unary_rpc_method_handler(
             self._list_notes, cluster_pb2.ListNotesRequest.FromString, cluster_pb2.ListNotesResponse.SerializeToString
         )
@@ -109,13 +111,11 @@ class FakeCoordinator(cp_grpc.CoordinatorServicer):
             leader_address=self.address,
             term=7,
             notices=self.notices,
-            cluster_id=self.state.cluster_id if self.tells_cluster else "",
+            cluster_id=self.state.cluster_id,
             peers=self.peers,
         )
 
     async def _list_notes(self, request: cluster_pb2.ListNotesRequest, context: Any) -> cluster_pb2.ListNotesResponse:
-        if not self.notes:
-            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
         return cluster_pb2.ListNotesResponse(notes=self.notes)
 
     async def _misbehave(self, context: Any) -> None:

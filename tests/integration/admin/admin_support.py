@@ -14,8 +14,12 @@ from flotta_cluster import errors
 from flotta_proto.flotta import (
     cluster_pb2,
     cluster_pb2_grpc,
+    mirror_pb2,
+    mirror_pb2_grpc,
     operator_pb2,
     operator_pb2_grpc,
+    sizes_pb2,
+    sizes_pb2_grpc,
     storage_pb2,
     storage_pb2_grpc,
 )
@@ -27,6 +31,7 @@ from pydantic import SecretStr
 
 from scripts.free_ports import free_address
 from tests.harness.cluster.cheap_admin import http_client, start_admin
+from tests.harness.gateway.fake_access import NO_CREDENTIALS
 
 TOKEN = "internal-token"
 KEY = "admin-key"
@@ -65,6 +70,16 @@ class Cluster:
 
 def refused(code: str, field: str) -> pb.Rejection:
     return pb.Rejection(code=code, field=field)
+
+
+class NoMirrors(mirror_pb2_grpc.MirrorsServicer):
+    async def List(self, request: mirror_pb2.ListMirrorsRequest, context: Any) -> mirror_pb2.ListMirrorsResponse:
+        return mirror_pb2.ListMirrorsResponse()
+
+
+class NoSizes(sizes_pb2_grpc.SizesServicer):
+    async def Read(self, request: sizes_pb2.ReadSizesRequest, context: Any) -> sizes_pb2.ReadSizesResponse:
+        return sizes_pb2.ReadSizesResponse()
 
 
 class Member(
@@ -209,6 +224,12 @@ class Member(
         await self.written("SetShardLeader")
         return pb.SetShardLeaderResponse(success=True, map_version=version)
 
+    async def ListNotes(self, request: cluster_pb2.ListNotesRequest, context: Any) -> cluster_pb2.ListNotesResponse:
+        return cluster_pb2.ListNotesResponse()
+
+    async def ListUnfinished(self, request: Any, context: Any) -> operator_pb2.ListUnfinishedResponse:
+        return operator_pb2.ListUnfinishedResponse()
+
     async def ListDecisions(
         self, request: cluster_pb2.ListDecisionsRequest, context: Any
     ) -> cluster_pb2.ListDecisionsResponse:
@@ -221,13 +242,13 @@ class Member(
         page = matching[: request.limit] if request.after_number else matching[-request.limit :]
         return cluster_pb2.ListDecisionsResponse(decisions=page)
 
-    async def SetReplicationFactor(
-        self, request: operator_pb2.SetReplicationFactorRequest, context: Any
+    async def SetTableReplicationFactor(
+        self, request: operator_pb2.SetTableReplicationFactorRequest, context: Any
     ) -> operator_pb2.OrderResponse:
         await self.lead()
         self.cluster.state.partitioning.replication_factor = request.replication_factor
         version = self.cluster.changed("factor", "default")
-        await self.written("SetReplicationFactor")
+        await self.written("SetTableReplicationFactor")
         return operator_pb2.OrderResponse(success=True, map_version=version, job=operator_pb2.Job(number=7))
 
     async def SetShardCount(
@@ -285,6 +306,13 @@ class Member(
                 (coordinator_pb2_grpc.add_CoordinatorServicer_to_server, self, "kvdb.coordinator.Coordinator"),
                 (cluster_pb2_grpc.add_ClusterServicer_to_server, self, "flotta.cluster.v1.Cluster"),
                 (operator_pb2_grpc.add_OperatorServicer_to_server, self, "flotta.cluster.v1.Operator"),
+                (mirror_pb2_grpc.add_MirrorsServicer_to_server, NoMirrors(), "flotta.mirror.v1.Mirrors"),
+                (
+                    sizes_pb2_grpc.add_SizesServicer_to_server,
+                    NoSizes(),
+                    "flotta.sizes.v1.Sizes",
+                ),
+                NO_CREDENTIALS,
                 *self.more,
             ],
             listen=listen or free_address(),

@@ -14,6 +14,7 @@ from flotta_proto.kvdb import coordinator_pb2_grpc
 from flotta_runtime.rpc.server import build_server
 from flotta_runtime.security.method_access import Access
 
+from tests.harness.gateway.fake_access import NO_CREDENTIALS
 from tests.integration.admin.admin_support import TOKEN, admin, client, sign_in
 
 AT = "/admin/mirrors"
@@ -89,6 +90,7 @@ async def web(coordinator: Coordinator) -> AsyncIterator[httpx.AsyncClient]:
         (coordinator_pb2_grpc.add_CoordinatorServicer_to_server, coordinator, "kvdb.coordinator.Coordinator"),
         (cluster_pb2_grpc.add_ClusterServicer_to_server, coordinator, "flotta.cluster.v1.Cluster"),
         (mirror_pb2_grpc.add_MirrorsServicer_to_server, coordinator, "flotta.mirror.v1.Mirrors"),
+        NO_CREDENTIALS,
     ]
     access = Access(TOKEN, belongs=lambda: ("coordinator-1", coordinator.state.cluster_id))
     server = build_server(services, listen="127.0.0.1:0", token=access)
@@ -195,11 +197,6 @@ async def test_coordinator_refusal_reaches_the_caller(web: httpx.AsyncClient, co
     coordinator.refusal = errors.PreconditionFailed("name: users does not have all rows yet")
     answer = await web.post(PROMOTE, json={"name": "users"})
     assert (answer.status_code, answer.json()["message"]) == (412, "name: users does not have all rows yet")
-
-
-async def test_coordinators_of_earlier_releases_have_no_mirrors(web: httpx.AsyncClient, cluster: Any) -> None:
-    async with admin(cluster.addresses) as service, client(service) as api:
-        assert (await api.get(AT)).json() == []
 
 
 async def test_console_promotes_a_mirror_after_confirmation(web: httpx.AsyncClient, coordinator: Coordinator) -> None:

@@ -128,7 +128,7 @@ async def test_options_can_be_set_by_cli_api_and_console(tmp_path):
             assert await options() == [("", False), ("", True), ("", True)]
 
 
-async def test_sizes_are_unknown_with_coordinators_of_an_earlier_release(cluster, web):
+async def test_size_of_a_node_is_unknown_until_it_reports(cluster, web):
     await web.post("/admin/nodes", json={"node_id": "node-1", "address": "node-1:1"})
     answer = await web.get("/admin/sizes")
     assert (answer.status_code, answer.json()["nodes"]) == (200, {"node-1": None})

@@ -4,9 +4,7 @@ from unittest import mock
 
 import pytest
 from flotta import DuplicateError, IndexField, InvalidArgumentError
-from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_coordinator.core.indexes.index_reports import IndexReports
-from flotta_proto.flotta.operator_pb2 import ListUnfinishedResponse
 
 from tests.harness.cluster.earlier_states import with_first_extraction
 from tests.harness.cluster.whole_cluster import running
@@ -37,9 +35,6 @@ async def test_restored_table_has_the_indexes_of_its_time(tmp_path):
         request = {"directory": "saved", "names": {"users": "copy"}}
         refused = await cluster.web.post("/admin/restores", json=request | {"num_shards": 2})
         assert (refused.status_code, "the unique index n" in refused.text) == (400, True)
-        earlier = ListUnfinishedResponse(available=True, level=21)
-        with mock.patch.object(CoordinatorClient, "unfinished", return_value=earlier):
-            assert "the option indexes of users" in (await cluster.web.post("/admin/restores", json=request)).text
 
         for name, more in {"saved": {}, "archive": {"until": until}}.items():
             await done(cluster, "/admin/restores", directory=name, tables=["users"], names={"users": name}, **more)
@@ -66,11 +61,6 @@ async def test_restore_keeps_each_extraction_and_omits_a_build_that_may_fail(tmp
             until = named(await newest_change_ms(cluster, "users") + 1)
             await done(cluster, "/admin/backups", directory="saved", tables=["users"])
             await archived(cluster)
-
-        earlier = ListUnfinishedResponse(available=True, level=23)
-        with mock.patch.object(CoordinatorClient, "unfinished", return_value=earlier):
-            refused = await cluster.web.post("/admin/restores", json={"directory": "saved", "names": {"users": "copy"}})
-        assert "the option indexes of users" in refused.text
 
         for name, more in {"saved": {}, "archive": {"until": until}}.items():
             await done(cluster, "/admin/restores", directory=name, tables=["users"], names={"users": name}, **more)

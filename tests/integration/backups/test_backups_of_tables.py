@@ -6,15 +6,12 @@ import asyncio
 import json
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import grpc.aio
 import pytest
 from flotta_admin.backups.saving import backup
-from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_backup.format.files import read_manifest
 from flotta_proto.flotta import kv_tables_pb2 as pb
-from flotta_proto.flotta import operator_pb2
 from flotta_proto.kvdb import gateway_pb2 as kv
 
 from tests.harness.backups.made_archive import MadeArchive, MadeTable
@@ -147,17 +144,12 @@ async def test_creating_and_dropping_tables_does_not_disturb_a_backup(
         assert not (await flotta(cluster, "check", str(backups / "b")))["problems"]
 
 
-async def test_options_round_trip_unless_coordinators_would_ignore_them(tmp_path: Path) -> None:
+async def test_options_round_trip(tmp_path: Path) -> None:
     backups, table = tmp_path / "b", MadeTable("orders", "t10009")
     table.options = {"grow": True, "leader_zone": "without-nodes"}
     saved = MadeArchive(backups, [table]).save(1_000, 1_001).rename(backups / "saved")
     async with running(tmp_path / "c", nodes=1, backup_dir=backups) as cluster:
         await cluster.create(1, 1)
-        for option in table.options:
-            earlier = operator_pb2.ListUnfinishedResponse(available=True, keeps_grow=option != "grow")
-            with mock.patch.object(CoordinatorClient, "unfinished", return_value=earlier):
-                refused = await cluster.web.post("/admin/restores", json={"directory": saved.name})
-            assert (refused.status_code, f"the option {option} of orders" in refused.text) == (412, True)
         await done(cluster, "/admin/restores", directory=saved.name)
         await done(cluster, "/admin/backups", directory="again")
     options = {one.name: one.options for one in read_manifest(backups / "again").tables}

@@ -101,8 +101,9 @@ async def test_the_shards_of_a_restore_wait_for_announced_nodes_too(one: Coordin
     begun = await beginning
     assert begun.success
     assert (await client.hello("node-3", "store-3")).accepted
-    request = operator_pb2.CreateForRestoreRequest(number=begun.job.number, num_shards=3, replication_factor=3)
-    creation = asyncio.ensure_future(orders.CreateForRestore(request, **call))
+    request = operator_pb2.RestoreTablesRequest(number=begun.job.number, backup="b", directory="b")
+    request.tables.add(name="default", saved_name="default", num_shards=3, replication_factor=3)
+    creation = asyncio.ensure_future(orders.RestoreTables(request, **call))
     for _ in range(3):
         assert not (await client.map()).shards
     assert not creation.done()

@@ -11,7 +11,7 @@ from tests.harness.waiting import until
 
 
 @pytest.mark.parametrize(
-    ("method", "stage"), [("Open", "sent"), ("Open", "answered"), ("Scan", "sent"), ("Close", "unsent")]
+    ("method", "stage"), [("OpenTables", "sent"), ("OpenTables", "answered"), ("Scan", "sent"), ("Close", "unsent")]
 )
 async def test_cancelled_snapshot_is_closed(tmp_path, monkeypatch, method, stage):
     call = AsyncConnection.call

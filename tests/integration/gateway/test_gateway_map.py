@@ -187,27 +187,24 @@ async def test_coordinators_of_two_clusters_fail_startup(start_gateway: Start) -
         await cluster.stop()
 
 
-@pytest.mark.parametrize("is_old", [False, True], ids=["reports its cluster", "of an earlier release"])
 async def test_late_coordinator_of_another_cluster_is_skipped(
-    start_gateway: Start, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, is_old: bool
+    start_gateway: Start, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(coordinator_list, "LOOK_S", 0.05)
     cluster = await FakeCluster(native=True).start(coordinators=2)
     try:
         own, foreign, port = found_another(cluster)
-        foreign.tells_cluster = not is_old
         await foreign.kill()
         gateway, stub = await start_gateway(cluster)
         await until(lambda: gateway.core.maps.watching == own.address)
         await foreign.start(port)
-        if not is_old:
-            await until(lambda: bool(gateway.own.foreign))
+        await until(lambda: bool(gateway.own.foreign))
         await own.kill()
         foreign.send(cp.ShardMapDelta(new_map_version=1001, previous_map_version=1))
         await asyncio.sleep(0.5)
         assert gateway.core.maps.current.version == 5
         assert await put_works(stub)
-        assert capsys.readouterr().err.count("a coordinator is ignored") == (0 if is_old else 1)
+        assert capsys.readouterr().err.count("a coordinator is ignored") == 1
     finally:
         await cluster.stop()
 

@@ -248,15 +248,6 @@ def test_commands_follow_the_same_rules(cluster, orders, name):
     assert [(info.strict, info.skips_invalid) for info in orders.indexes()] == [(True, False), (False, True)]
 
 
-def test_older_gateway_cannot_create_a_strict_index(client, name):
-    unknown = index_calls._CREATE_EXTENDED._replace(path="/flotta.indexes.v1.Indexes/Unknown")
-    with (
-        mock.patch.object(index_calls, "_CREATE_EXTENDED", unknown),
-        pytest.raises(InvalidArgumentError, match=r"does not support strict indexes.*upgrade it"),
-    ):
-        client.table(name, Order).create_index("strict", ["placed"])
-
-
 @dataclass
 class User:
     plan: str | None = "free"

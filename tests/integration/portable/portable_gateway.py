@@ -72,8 +72,8 @@ class PortableGateway(socketserver.ThreadingTCPServer):
                 return kv_pb2.BatchResponse(results=[{"put": self._put(item.put)} for item in items])
             case "Scan":
                 return kv_pb2.ScanResponse(status=OK, entries=rows)
-            case "Open":
-                return txn_pb2.OpenResponse(status=OK, snapshot={"parts": [{"view": 1, "shard_count": 1}]})
+            case "OpenTables":
+                return txn_pb2.OpenTablesResponse(status=OK, snapshots=[{"parts": [{"view": 1, "shard_count": 1}]}])
             case "Watch":
                 shard = {"shard_count": 1, "revision": 1}
                 position = {"cluster_id": "test", "table_id": "default", "shards": [shard]}

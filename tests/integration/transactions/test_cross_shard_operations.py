@@ -2,17 +2,14 @@
 
 import asyncio
 import os
-import re
 
 import pytest
 from flotta import OutcomeUnknownError, UnavailableError
-from flotta_cluster.health.process_findings import outdated_admins
 from flotta_gateway.cross_shard.commit import _Commit
-from flotta_proto.flotta.gateways_pb2 import AdminService, GatewayList
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
-from tests.harness.cluster.whole_cluster import KEY, WholeCluster, running
+from tests.harness.cluster.whole_cluster import KEY, WholeCluster
 from tests.harness.waiting import until
 
 
@@ -89,29 +86,6 @@ async def test_status_names_blocked_keys_and_unsafe_recovery_of_the_home_unlocks
     assert "transactions across shards may be left half done" in results[-1].output
     values = [await cluster.client.get("ann"), await orders.get("7")]
     assert [entry and entry.value for entry in values] in ([None, None], [b"70", b"paid"])
-
-
-async def test_status_names_an_outdated_admin_service(tmp_path):
-    async def are_listed():
-        await cluster.admin._coordinators.announce(AdminService(admin_id="older", address="older:8089"))
-        status = (await cluster.web.get("/admin/status")).json()
-        return len(status["admins"]) == 2
-
-    async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
-        await cluster.create(1, 1)
-        await until(are_listed)
-        status = await status_with(cluster, "can contain half of a transaction across shards")
-        await until(are_listed)
-        problems = cluster.leader.metrics.registry.get_sample_value(
-            "flotta_coordinator_problems", {"kind": "admin-outdated"}
-        )
-    assert problems == 1, "the alert FlottaProblem needs it"
-    assert re.findall(r"admin service (\S+) runs a release", status.stdout) == ["older:8089"]
-
-
-def test_an_older_admin_service_is_no_problem_while_the_setting_is_off():
-    listed = GatewayList(gateways=[{"address": "gateway:7000"}], admins=[{"address": "older:8089"}])
-    assert not list(outdated_admins([listed]))
 
 
 @pytest.mark.parametrize("flags", [("--lost",), ()])

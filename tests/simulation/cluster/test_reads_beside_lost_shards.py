@@ -7,9 +7,6 @@ from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.flotta.txn_pb2_grpc import SnapshotsStub
 from flotta_proto.kvdb.gateway_pb2 import Status
-from flotta_storage.requests import replies
-from flotta_storage.scans.scan_checks import MERGED_KINDS
-from flotta_storage.scans.scan_requests import ShardScanner
 
 from tests.simulation.calm_cluster import small_cluster
 from tests.simulation.transactions.cross_shard_steps import commit, keep_parts_open, puts
@@ -83,29 +80,7 @@ def test_reads_that_wait_for_lost_nodes_hold_nothing(reads, shards, replicas, po
     reads.check_recovery()
 
 
-def behave_like_older_nodes(monkeypatch):
-    wait, locked = ShardScanner._wait, replies.locked
-
-    def wait_even_if_stuck(scanner, scan, *arguments):
-        scan.request.scan.fails_if_stuck = False
-        if scan.request.kind in MERGED_KINDS:
-            scanner._answer(scan, replies.locked(scan.request))
-        else:
-            wait(scanner, scan, *arguments)
-
-    def unmarked(*arguments):
-        reply = locked(*arguments)
-        reply.knows_stuck = False
-        return reply
-
-    monkeypatch.setattr(ShardScanner, "_wait", wait_even_if_stuck)
-    monkeypatch.setattr(replies, "locked", unmarked)
-
-
-@pytest.mark.parametrize("has_older_nodes", [False, True])
-def test_reads_that_wait_for_an_undecided_transaction_hold_nothing(reads, monkeypatch, has_older_nodes):
-    if has_older_nodes:
-        behave_like_older_nodes(monkeypatch)
+def test_reads_that_wait_for_an_undecided_transaction_hold_nothing(reads, monkeypatch):
     keep_parts_open(monkeypatch)
     keys = {shard_index(b"k%d" % number, 2): b"k%d" % number for number in range(9)}
     for table in TABLES:

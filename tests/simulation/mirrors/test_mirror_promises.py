@@ -3,21 +3,15 @@
 from __future__ import annotations
 
 import pytest
-from flotta_cluster.requests.request_kinds import KINDS
-from flotta_coordinator.api.mirrors_service import OLD_GATEWAY
 from flotta_gateway.faces.flotta.sources import requests as source_requests
-from flotta_gateway.mirrors import promotion
-from flotta_gateway.mirrors.promotion import NO_REQUEST_IDS, OLD_NODES
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
 from flotta_proto.flotta import access_pb2
-from flotta_proto.flotta.mirror_pb2 import CommitMirrorRequest
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
-from flotta_proto.flotta.storage_pb2 import EXPORT_IDS, IMPORT_IDS, TERMS, Operation
+from flotta_proto.flotta.storage_pb2 import EXPORT_IDS, IMPORT_IDS, Operation
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.mirrors import request_ids
-from flotta_storage.serving import request_handler
 
 from tests.simulation.cluster.coordinator_requests import order
 from tests.simulation.mirrors.mirrored_sites import (
@@ -49,32 +43,17 @@ def test_a_retry_after_a_planned_move_gets_the_first_outcome(
     assert [outcome[0] for outcome in outcomes(sites, writes("new "), sites.address)] == [one[0] for one in first]
 
 
-@pytest.mark.parametrize("problem", [NO_REQUEST_IDS, OLD_NODES], ids=["old source", "old nodes here"])
 def test_a_source_that_cannot_hand_over_request_ids_stays_writable(
-    sites: Sites, problem: str, monkeypatch: pytest.MonkeyPatch
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One side refuses the new kinds of requests, as an older release does. The move continues after its upgrade."""
-    if problem == OLD_NODES:
-        monkeypatch.setattr(request_handler, "KINDS", {kind: KINDS[kind] for kind in KINDS if kind != IMPORT_IDS})
-    else:
-        monkeypatch.setattr(source_requests, "TAKEN", source_requests.TAKEN - {TERMS, EXPORT_IDS})
+    monkeypatch.setattr(source_requests, "TAKEN", source_requests.TAKEN - {EXPORT_IDS})
     sites.put(b"k")
     sites.begin()
     sites.rome.wait(6_000)
     sites.rome.run(sites.paris.promote("default"))
-    sites.until_problem(problem)
-    sites.put(b"k")
-    monkeypatch.undo()
-    sites.until(lambda: sites.paris.is_promoted("default"))
-
-
-def test_a_gateway_that_imports_no_request_ids_cannot_end_a_move(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(promotion, "CommitMirrorRequest", lambda has_request_ids, **old: CommitMirrorRequest(**old))
-    sites.begin()
-    sites.rome.wait(6_000)
-    sites.rome.run(sites.paris.promote("default"))
-    sites.until_problem(OLD_GATEWAY)
+    sites.rome.wait(10_000)
     assert not sites.paris.is_promoted("default")
+    sites.put(b"k")
     monkeypatch.undo()
     sites.until(lambda: sites.paris.is_promoted("default"))
 

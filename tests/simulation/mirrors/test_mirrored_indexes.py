@@ -114,7 +114,7 @@ def test_mirror_keeps_each_extraction_and_option(sites, monkeypatch):
     assert mirror.table(USERS).index_specs == source.table(USERS).index_specs
     assert [spec.extraction for spec in mirror.table(USERS).index_specs] == [0, 2, 2]
     offered = offer_indexes(wire.table_options(source.table(USERS)))
-    assert [(index.name, index.extraction) for index in offered.definitions] == [("first", 0), ("second", 0)]
+    assert [index.extraction for index in offered.exact] == [0, 2, 2]
 
 
 def test_mirror_follows_an_index_that_is_declared_again(sites):

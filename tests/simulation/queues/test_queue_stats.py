@@ -119,12 +119,6 @@ def test_pages_have_each_queue_once_during_a_split_and_a_merge(calm, monkeypatch
         assert len(calm.world.storages[0].backend._parts.model.map.table("queues").routes) == shards
 
 
-def test_node_of_an_earlier_release_asks_for_an_upgrade(calm, monkeypatch):
-    monkeypatch.setattr("flotta_storage.serving.request_handler.KINDS", {})
-    status = calm.call(QueueStatisticsStub, "List", ListQueuesRequest()).status
-    assert status.code == Status.PRECONDITION_FAILED and "upgrade the storage nodes" in status.message
-
-
 def test_probe_reports_the_lowest_level_of_the_shard(calm, monkeypatch):
     def level():
         request = ListQueuesRequest(queue="mail", time_only=True)

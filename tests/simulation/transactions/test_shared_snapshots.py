@@ -12,7 +12,7 @@ from flotta_storage.views import view_leases
 from flotta_storage.views.view_requests import CONFIRM_MS, LOOK_EVERY_MS, Views
 
 from tests.simulation.calm_cluster import calm_cluster, small_cluster
-from tests.simulation.transactions.cross_shard_steps import Node, commit, new_key, puts
+from tests.simulation.transactions.cross_shard_steps import Node, new_key, puts
 
 pytestmark = pytest.mark.slow
 
@@ -47,64 +47,17 @@ def open_view(node, **fields):
     return pb.ViewOpened.FromString(node.ask(pb.OPEN_VIEW, **fields).value)
 
 
-@pytest.mark.parametrize("is_older_node", [False, True])
-def test_snapshots_of_one_cut_are_closed_separately(node, views, monkeypatch, is_older_node):
-    open_as_usual = Views._open_view
-
-    def ignore_owners(own, request, answer):
-        request.ClearField("view_owners")
-        open_as_usual(own, request, answer)
-
-    if is_older_node:
-        monkeypatch.setattr(Views, "_open_view", ignore_owners)
+def test_snapshots_of_one_cut_are_closed_separately(node, views):
     node.cluster.call(KvGatewayStub, "Put", PutRequest(key=b"k", value=b"v"))
     before = node.replica().applied_revision()
     *closed, last = [response.snapshot for response in open_together(node, 20)]
     entries = node.replica().applied_revision() - before
-    assert entries >= 20 if is_older_node else entries <= 4
+    assert entries <= 4
     for snapshot in closed * 2:  # a retry ends no other lease
         node.cluster.call(SnapshotsStub, "Close", CloseRequest(snapshot=snapshot))
     node.cluster.wait(50)
     assert [read(node, snapshot) for snapshot in (closed[-1], last)] == [Status.PRECONDITION_FAILED, [b"v"]]
     assert len(views[0]) == 2
-
-
-def test_snapshots_do_not_queue_one_by_one_for_an_older_node(node, monkeypatch):
-    open_as_usual = Views._open_view
-    opening = []
-
-    def ignore_owners(own, request, answer):
-        request.ClearField("view_owners")
-        open_as_usual(own, request, answer)
-        opening.append(len(own._leases._owners) - len(own))
-
-    monkeypatch.setattr(Views, "_open_view", ignore_owners)
-    assert {response.status.code for response in open_together(node, 20)} == {Status.OK}
-    assert max(opening) > 10  # one snapshot has two views
-
-
-def test_commits_get_turns_beside_a_flood_at_an_older_node(node, monkeypatch):
-    open_as_usual = Views._open_view
-
-    def ignore_new_fields(own, request, answer):
-        request.ClearField("view_owners")
-        request.ClearField("waited_ms")
-        open_as_usual(own, request, answer)
-
-    async def flood():
-        stub = SnapshotsStub(node.cluster.channel())
-        while len(commits) < 10:
-            response = await stub.Open(OpenRequest(), timeout=5)
-            node.cluster.begin(stub.Close(CloseRequest(snapshot=response.snapshot), timeout=5))
-
-    monkeypatch.setattr(Views, "_open_view", ignore_new_fields)
-    commits = []
-    floods = [node.cluster.begin(flood()) for _ in range(5)]
-    node.cluster.wait(30)
-    for _ in range(10):
-        commits.append(commit(node, ("default", puts(new_key(0), new_key(1)))))
-        assert commits[-1].succeeded, commits[-1].status
-    node.cluster.until(lambda: all(task.done() for task in floods))
 
 
 def test_a_client_leaves_as_many_leases_as_it_takes(node, views, monkeypatch):

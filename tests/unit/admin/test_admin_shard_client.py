@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Any
 from unittest import mock
 
@@ -45,7 +46,7 @@ class Node(BackupsServicer):
                 raise part
             yield part
 
-    async def Load(self, request: pb.LoadRequest, context: Any) -> pb.LoadResponse:
+    async def LoadUnfinished(self, request: pb.LoadRequest, context: Any) -> pb.LoadResponse:
         self.loads.append(request)
         return pb.LoadResponse(rows=self._next())
 
@@ -126,17 +127,17 @@ async def test_load_follows_the_leader_hint_and_is_retried() -> None:
         first, second = setup.nodes
         first.script = [NotLeader(second.address)]
         second.script = [5]
-        assert await setup.links.load("shard-0", b"rows", 77) == 5
+        assert await setup.links.load("shard-0", b"rows", 77, group_id=1) == 5
         assert [(load.rows, load.group_time_ms) for load in second.loads] == [(b"rows", 77)]
         first.script = [Unavailable("an election"), 4]
-        assert await setup.links.load("shard-0", b"rows", 77) == 4
+        assert await setup.links.load("shard-0", b"rows", 77, group_id=1) == 4
 
 
 async def test_permanent_errors_are_not_retried() -> None:
     async with serving(1) as setup:
         setup.nodes[0].script = [AlreadyExists("rows: the key 'k' has another row already")]
         with pytest.raises(AlreadyExists, match="another row"):
-            await setup.links.load("shard-0", b"rows", 1)
+            await setup.links.load("shard-0", b"rows", 1, group_id=1)
         assert setup.nodes[0].calls == 1
 
 
@@ -145,7 +146,9 @@ async def test_unanswered_copy_fails_with_the_last_error(what: str, monkeypatch:
     monkeypatch.setattr(nodes_module, "IDLE_TIMEOUT_S", 0.0)
     async with serving(1) as setup:
         setup.nodes[0].script = [Unavailable("no quorum")]
-        work: Callable[[], Any] = setup.dump if what == "dump" else lambda: setup.links.load("shard-0", b"r", 1)
+        work: Callable[[], Any] = (
+            setup.dump if what == "dump" else partial(setup.links.load, "shard-0", b"r", 1, group_id=1)
+        )
         with pytest.raises(Unavailable, match="shard-0: no response for 0 s: no quorum"):
             await work()
 

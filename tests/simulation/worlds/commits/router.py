@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from tests.simulation.worlds.commits.gateway import CommitGateway
 
 UNTRIED = (0, ())
-ROUTED_METHODS = ("Commit", "CommitShared", "CommitQueried")
+ROUTED_METHODS = ("Commit",)
 
 
 class CommitRouter:
@@ -56,7 +56,7 @@ class CommitRouter:
             self._router.forget(number, self._world.scheduler.now_us)
             raise
         self._world.transcript.count("commits_left_to_python" if response is None else "commits_without_python")
-        if name == "CommitQueried":
+        if any(table.queries for table in request.tables):
             self._world.transcript.count("queries_left_to_python" if response is None else "queries_without_python")
         return (None, tried) if response is None else (CrossShardResponse.FromString(response), UNTRIED)
 

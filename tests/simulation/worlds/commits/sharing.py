@@ -74,7 +74,7 @@ class SharingWorld(CommitSite):
 
         async def observed(gateway: CommitGateway, stub: Any, method: str, request: Any, timeout_s: float) -> Any:
             response = await serve(gateway, stub, method, request, timeout_s)
-            if method == "CommitShared" and response is not None:
+            if method == "Commit" and request.shared_shards and response is not None:
                 self.transcript.count("commits_shared" if response.succeeded else "commits_separated")
                 if self._loses_next_reply:
                     self._loses_next_reply = False

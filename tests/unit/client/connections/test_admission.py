@@ -22,12 +22,13 @@ from flotta._sync.channels import Channels
 from flotta.transport.methods import HEALTH
 from flotta.transport.pipeline import CALL_BYTES_MAX
 from flotta_proto.flotta.kv_pb2 import ScanResponse
-from flotta_proto.flotta.txn_pb2 import CommitResponse
+from flotta_proto.flotta.txn_pb2 import CommitResponse, OpenTablesResponse
 from flotta_proto.kvdb.gateway_pb2 import GetResponse, KeyValue, Status
 
 HOUR_MS = 3_600_000
 WINDOW = 4
 OK = GetResponse(status=Status(code=Status.OK)).SerializeToString()  # every response begins with its status
+OPENED = OpenTablesResponse(status=Status(code=Status.OK), snapshots=[{}]).SerializeToString()
 IN_TWO_SHARDS = CommitResponse(status=Status(code=Status.INVALID_ARGUMENT, shard_id="shard-0"), shard_count=2)
 
 
@@ -50,8 +51,8 @@ class Gateway:
     async def answer(self):
         """Answer the open requests. Returns the methods of those that follow."""
         self.methods = []
-        for reply in self.open.values():
-            reply.set_result(OK)
+        for rpc, reply in self.open.items():
+            reply.set_result(OPENED if rpc.path.endswith("/OpenTables") else OK)
         await settle()
         return self.methods
 
@@ -105,8 +106,8 @@ async def test_snapshots_finish_before_new_ones_open(client, gateway, start):
             await view.count()
 
     await start(read() for _ in range(3 * WINDOW))
-    assert gateway.methods == ["Open"] * WINDOW
-    for method in ("Scan", "Close", *("Open", "Scan", "Close") * 2):
+    assert gateway.methods == ["OpenTables"] * WINDOW
+    for method in ("Scan", "Close", *("OpenTables", "Scan", "Close") * 2):
         assert await gateway.answer() == [method] * WINDOW
     assert await gateway.answer() == []
 

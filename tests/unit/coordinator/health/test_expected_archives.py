@@ -105,7 +105,3 @@ def test_ended_archive_is_not_revived_by_a_late_command():
     leader.submit(EndArchives(("/archive",)))
     leader.submit(MarkArchiveStopped("/archive"))
     assert leader.sees(IDLE, after_ms=GRACE_MS) == []
-
-
-def test_admin_service_of_an_earlier_release_may_be_the_writer():
-    assert stopped().sees(AdminService(address="db1:8089")) == [("/archive", False)]

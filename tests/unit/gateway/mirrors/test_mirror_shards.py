@@ -6,16 +6,18 @@ import asyncio
 from typing import Any
 
 import pytest
-from flotta_gateway.core.mirror_failures import SourceDoubtful, SourceHistoryGone, SourceLost
+from flotta_gateway.core.mirror_failures import MirrorFailure, SourceDoubtful, SourceHistoryGone, SourceLost
 from flotta_gateway.mirrors.replication import shard_copier, source_shard
 from flotta_gateway.mirrors.replication.idle_waits import SHORT_MS, WAIT_MS, WAIT_MS_MAX
 from flotta_gateway.mirrors.replication.shard_copier import REPORT_AFTER_MS
-from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, has_restarted_before, has_run_since
+from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, has_run_since
+from flotta_gateway.mirrors.replication.source_shard import SourceShard
 from flotta_gateway.mirrors.replication.source_throttle import SourceThrottle
 from flotta_proto.flotta.mirror_pb2 import Progress, Term, TermLog, Witness
 from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.flotta.watch_pb2 import Row
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_storage.core import unsafe_recovery
 
 from tests.harness.manual_clock import ManualClock
@@ -266,25 +268,48 @@ def term(first_revision: int, started_ms: int, index: int = 0, count: int = 1) -
     return Term(first_revision=first_revision, leader_started_ms=started_ms, shard_index=index, shard_count=count)
 
 
-@pytest.mark.parametrize(
-    ("terms", "is_lost", "is_proven"),
-    [
-        ([], False, False),
-        ([term(2, 100)], False, True),
-        ([term(90, 200)], False, True),
-        ([term(2, 100), term(31, 400)], False, False),  # the log may lack a restart in between
-        ([term(2, 100), term(30, 400)], True, False),
-        ([term(30, 400, 0, 2)], False, False),  # revision 30 of another shard
-    ],
-)
-def test_older_source_proves_only_what_its_term_log_states(terms: list[Term], is_lost: bool, is_proven: bool) -> None:
-    log = TermLog(terms=terms, shard_index=1, shard_count=2)
-    assert (has_restarted_before(log, 30, 300), has_run_since(log, 300)) == (is_lost, is_proven)
+@pytest.mark.parametrize(("terms", "is_proven"), [([], False), ([term(31, 200)], True), ([term(31, 400)], False)])
+def test_source_without_names_proves_only_the_time_since_its_start(terms: list[Term], is_proven: bool) -> None:
+    assert has_run_since(TermLog(terms=terms, shard_count=1), 300) is is_proven
 
 
 @pytest.mark.parametrize(("time_ms", "is_proven"), [(299, False), (300, True)])
 def test_source_whose_time_precedes_a_change_proves_nothing(time_ms: int, is_proven: bool) -> None:
     assert has_run_since(TermLog(terms=[term(1, 100)], shard_count=1, time_ms=time_ms), 300) is is_proven
+
+
+def answering(reply: Reply) -> SourceShard:
+    async def ask(*_: object) -> Reply:
+        return reply
+
+    return SourceShard(ask, (0, 1), SYSTEM_CLOCK)
+
+
+def term_reply(*terms: tuple[int, int], **fields: Any) -> Reply:
+    """`terms`: the first revision of each, and that of the entry which recorded it."""
+    listed = [Term(first_revision=first, logged_revision=logged) for first, logged in terms]
+    return Reply(code=Status.OK, value=TermLog(terms=listed, shard_count=1, **fields).SerializeToString())
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        Reply(code=Status.INVALID_ARGUMENT),
+        term_reply(),
+        term_reply((2, 3)),
+        term_reply((2, 0)),
+        term_reply((2, 3), (30, 31)),
+    ],
+)
+async def test_source_before_0_10_is_refused(reply: Reply) -> None:
+    with pytest.raises(MirrorFailure, match="upgrade the source"):
+        await answering(reply).terms()
+
+
+@pytest.mark.parametrize("named", [[], [{"term_id": 5, "last_revision": 30}]], ids=["held", "finished"])
+async def test_source_of_0_10_is_followed(named: list[dict[str, int]]) -> None:
+    log = await answering(term_reply((31, 31), named=named)).terms()
+    assert len(log.named) == len(named)
 
 
 async def leave_until_all_is_overwritten(site: Site) -> dict[bytes, Row]:
@@ -320,17 +345,6 @@ async def test_automatic_copy_refuses_an_unsafely_recovered_source(site: Site) -
     site.source.terms = [term(1, 1), term(20, 1)]
     site.source.revision += unsafe_recovery.REVISIONS_SKIPPED
     assert "recovered unsafely" in await until_stalled(site.follow(copy=2, is_guarded=True))
-
-
-async def test_older_disks_with_a_history_gap_are_not_followed(
-    site: Site,
-) -> None:
-    site.follow()
-    await site.same()
-    await site.leave()
-    del site.source.states[-1][b"029"]
-    site.source.since, site.source.terms = 30, [term(1, 1), term(30, 400)]
-    assert await until_stalled(site.follow()) == UNPROVEN
 
 
 @pytest.mark.parametrize("older", ["source", "mirror"])

@@ -33,7 +33,6 @@ LINK = 3
 KINDS = (pb.PUT, pb.DELETE, pb.TXN, pb.PREPARE, pb.DECIDE, pb.FINISH)
 REQUESTS = 120
 CONTENDED = b"contended"
-RETRIED_ATTEMPT = b"r" * 16
 NAME_AT = 10  # in a log entry
 
 
@@ -43,7 +42,6 @@ class Shard(Setup):
     def __init__(self, seed: int) -> None:
         super().__init__(requests_max=10_000)
         self.random = Random(seed)
-        self.retried: Attempt | None = None
         self.replica = self.replicas.of_group(GROUP)
         self.run(put())
         first = Prepare(attempt=self.attempt(), group=GROUP, epoch=1, txn=Txn(success=[{"put": {"key": b"k"}}]))
@@ -89,8 +87,8 @@ class Shard(Setup):
     def request_id(self) -> str:
         return f"flotta:{self.stamps.now_ms()}:{self.random.random()}"
 
-    def decide(self, key: bytes, txn: Txn, attempt: Attempt | None = None) -> pb.Operation:
-        decide = Decide(attempt=attempt or self.attempt(), key=key, epoch=1, txn=txn, fingerprint=bytes(16))
+    def decide(self, key: bytes, txn: Txn) -> pb.Operation:
+        decide = Decide(attempt=self.attempt(), key=key, epoch=1, txn=txn, fingerprint=bytes(16))
         decide.request_id = self.request_id().encode()
         return pb.Operation(kind=pb.DECIDE, key=key, epoch=1, value=decide.SerializeToString())
 
@@ -119,7 +117,7 @@ class Shard(Setup):
             prepare = Prepare(attempt=self.attempt(), group=choose([GROUP, GROUP, 7]), epoch=1, txn=txn)
             request.value = prepare.SerializeToString()
         elif kind == pb.DECIDE:
-            request = self.decide(key, txn, choose([None, self.retried]))
+            request = self.decide(key, txn)
         else:
             request.value = Finish(attempt_id=self.attempt().id).SerializeToString()
         request.call = 1
@@ -169,11 +167,6 @@ class Shard(Setup):
         until_ms = self.groups.now_ms() + 1_000
         self.shards.parking.until_unlocked(self.replica, Footprint(writes=[CONTENDED]), until_ms, lambda _: None)
 
-    def retry_locked_decide(self) -> None:
-        self.retried = Attempt(id=RETRIED_ATTEMPT, home_group=GROUP)
-        for _ in range(2):
-            self.shards.note_locked(self.replica, self.decide(b"k", Txn(), self.retried))
-
 
 ALL = set(KINDS)
 NO_PARTS = {pb.PUT, pb.DELETE, pb.TXN}
@@ -187,7 +180,6 @@ CHANGES: dict[str, tuple[Callable[[Shard], None], set[int]]] = {
     "reserved range": (Shard.reserve_range, set()),
     "hold": (Shard.hold, NO_PARTS),
     "claim": (Shard.claim, NO_PARTS),
-    "retried decide": (Shard.retry_locked_decide, NO_PARTS),
 }
 
 
