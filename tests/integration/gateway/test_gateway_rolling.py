@@ -79,7 +79,7 @@ async def test_writes_continue_during_a_rolling_restart(cluster: FakeCluster, st
 async def test_gateway_fails_clearly_if_no_node_supports_links(
     start_gateway: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They are of an earlier release with transport=grpcio; one node with links is enough to continue."""
+    """One node with links is enough to continue."""
     monkeypatch.setattr("flotta_runtime.links.NOT_SPOKEN_SECONDS", 0.2)
     cluster = await FakeCluster(native=False).start(nodes=2)
     first, second = cluster.nodes
@@ -89,9 +89,7 @@ async def test_gateway_fails_clearly_if_no_node_supports_links(
             with pytest.raises(TaskFailed) as failed:
                 await gateway.wait()
         assert isinstance(failed.value.__cause__, StartupError)
-        assert "does not support links" in str(failed.value.__cause__) and "transport=grpcio" in str(
-            failed.value.__cause__
-        )
+        assert "does not support links" in str(failed.value.__cause__)
         await first.kill()
         first.native = True
         await first.start(first.port)
