@@ -57,7 +57,7 @@ class FakeGateway(gateway_pb2_grpc.KvGatewayServicer, kv_pb2_grpc.KvServicer):
         tls: Tls | None = None,
     ) -> None:
         self.shard_id = shard_id
-        self.tables = FakeTables(FakeGateway) if knows_tables else None
+        self.tables = FakeTables(FakeGateway) if knows_tables else None  # type: ignore[abstract]
         self.rows: dict[bytes, gw.KeyValue] = {}
         self.outcomes: dict[str, Any] = {}
         self.version = 0
@@ -86,9 +86,9 @@ class FakeGateway(gateway_pb2_grpc.KvGatewayServicer, kv_pb2_grpc.KvServicer):
             gateway_pb2_grpc.add_KvGatewayServicer_to_server(self, server)
             kv_pb2_grpc.add_KvServicer_to_server(self, server)
             if self.tables is not None:
-                add_TableKvServicer_to_server(FakeTableKv(self.tables), server)
+                add_TableKvServicer_to_server(FakeTableKv(self.tables), server)  # type: ignore[abstract]
                 add_TablesServicer_to_server(self.tables, server)
-                add_SnapshotsServicer_to_server(FakeSnapshots(self), server)
+                add_SnapshotsServicer_to_server(FakeSnapshots(self), server)  # type: ignore[abstract]
         place = f"127.0.0.1:{port or free_port()}"
         if self._tls is None:
             port = self._server.add_insecure_port(place)

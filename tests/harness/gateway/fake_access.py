@@ -20,5 +20,6 @@ class NoCredentials(AccessServicer):
             await context.write(pb.AccessNews())
 
 
-NO_CREDENTIALS = (add_AccessServicer_to_server, NoCredentials(), "flotta.access.v1.Access")
+SERVICER = NoCredentials()  # type: ignore[abstract]  # the rest is not called
+NO_CREDENTIALS = (add_AccessServicer_to_server, SERVICER, "flotta.access.v1.Access")
 """An entry for `build_server`."""

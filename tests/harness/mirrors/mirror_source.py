@@ -95,7 +95,7 @@ class AskedSource(Source):
         super().__init__()
         self.residue = (0, 1)
         self.since = 0  # changes up to this revision are forgotten
-        self.terms: list[Term] | None = None  # None: its release has no term log
+        self.started_ms = 1 << 60  # of its leader's process; by default after every change
         self.named: dict[int, int] = {}  # the last revision of each ended term, by its id
         self.term_id = 0  # of the current term; 0: it has no name
         self.stuck = False  # it reports no changes
@@ -134,12 +134,13 @@ class AskedSource(Source):
                 raise failure
             return failure
         if request.kind == TERMS:
-            log = TermLog(terms=self.terms, shard_index=self.residue[0], shard_count=self.residue[1])
+            first = self.revision + 1
+            running = Term(first_revision=first, logged_revision=first, leader_started_ms=self.started_ms)
+            log = TermLog(terms=[running], shard_index=self.residue[0], shard_count=self.residue[1])
             log.current_id = self.term_id
             named = self.named | ({self.term_id: self.revision} if self.term_id else {})
             log.named.extend(NamedTerm(term_id=term_id, last_revision=last) for term_id, last in named.items())
-            code = Status.INVALID_ARGUMENT if self.terms is None and not named else Status.OK
-            return Reply(code=code, value=log.SerializeToString())
+            return Reply(code=Status.OK, value=log.SerializeToString())
         value = self._scan(request) if request.kind == SCAN else await self._changes(request)
         if isinstance(value, ShardChanges) and value.changes and deadline_ms < self.slow_until_ms:
             raise SourceLost(True, "Deadline Exceeded")

@@ -10,13 +10,11 @@ from unittest import mock
 import grpc.aio
 import pytest
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.features import FLOOR_RELEASE
 from flotta_coordinator.app import launch
 from flotta_coordinator.core.roster.change_steps import Wait
 from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
-from flotta_proto.flotta import cluster_pb2, gateways_pb2
+from flotta_proto.flotta import cluster_pb2
 from flotta_proto.flotta import roster_pb2 as pb
-from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
 from flotta_proto.flotta.roster_pb2_grpc import RosterChangesStub, RosterStub
 from flotta_runtime.errors import StartupError
 
@@ -42,10 +40,6 @@ class GrowingCluster(Coordinators):
 
     async def grow(self):
         return await self.call("Begin", pb.BeginRosterChangeRequest(add=dict(self.peers[1:])))
-
-    async def announce_gateway(self, **fields):
-        gateway = gateways_pb2.Gateway(gateway_id="g", address="g:1", release=FLOOR_RELEASE, **fields)
-        await self.call("Announce", gateways_pb2.AnnounceRequest(gateway=gateway), GatewaysStub)
 
     async def until_voters(self, *names):
         async def is_reached():
@@ -151,9 +145,8 @@ async def test_recovery_keeps_the_roster(growing):
 
 
 async def test_refused_change_leaves_the_directory_readable_by_older_releases(growing):
-    await growing.announce_gateway()
-    with refused_for(ErrorReason.UPGRADE_REQUIRED, grpc.aio.AioRpcError):
-        await growing.grow()
+    with pytest.raises(grpc.aio.AioRpcError, match="1, 3 or 5"):
+        await growing.call("Begin", pb.BeginRosterChangeRequest(add=dict(growing.peers[1:2])))
     assert json.loads((growing.root / "c1/coordinators.json").read_text()) == {"format": 1, "coordinators": ["c1"]}
     assert growing.apps["c1"].store.state().recoveries.roster.version == 0
 

@@ -264,8 +264,8 @@ async def test_older_disks_are_detected_despite_compacted_history(site: Site) ->
     assert doubts(mirror) and site.local.rows[b"003"].value == b"newer"
 
 
-def term(first_revision: int, started_ms: int, index: int = 0, count: int = 1) -> Term:
-    return Term(first_revision=first_revision, leader_started_ms=started_ms, shard_index=index, shard_count=count)
+def term(first_revision: int, started_ms: int) -> Term:
+    return Term(first_revision=first_revision, leader_started_ms=started_ms)
 
 
 @pytest.mark.parametrize(("terms", "is_proven"), [([], False), ([term(31, 200)], True), ([term(31, 400)], False)])
@@ -323,9 +323,11 @@ async def leave_until_all_is_overwritten(site: Site) -> dict[bytes, Row]:
     return dict(site.local.rows)
 
 
-@pytest.mark.parametrize(("terms", "failure"), [(None, SourceDoubtful), ([term(1, 1)], SourceHistoryGone)])
-async def test_overwritten_rows_are_replaced_only_with_proof(site: Site, terms: Any, failure: type[Exception]) -> None:
-    site.source.terms = terms
+@pytest.mark.parametrize(("started_ms", "failure"), [(400, SourceDoubtful), (1, SourceHistoryGone)])
+async def test_overwritten_rows_are_replaced_only_with_proof(
+    site: Site, started_ms: int, failure: type[Exception]
+) -> None:
+    site.source.started_ms = started_ms
     await leave_until_all_is_overwritten(site)
     mirror = site.follow()
     await until_stalled(mirror)
@@ -334,7 +336,7 @@ async def test_overwritten_rows_are_replaced_only_with_proof(site: Site, terms: 
 
 async def test_source_rollback_after_automatic_copy_request_deletes_no_rows(site: Site) -> None:
     rows = await leave_until_all_is_overwritten(site)
-    site.source.terms = [term(1, 1), term(20, 400)]
+    site.source.started_ms = 400
     assert await until_stalled(site.follow(copy=2, is_guarded=True)) == UNPROVEN
     assert site.local.rows == rows
 
@@ -342,7 +344,7 @@ async def test_source_rollback_after_automatic_copy_request_deletes_no_rows(site
 async def test_automatic_copy_refuses_an_unsafely_recovered_source(site: Site) -> None:
     """Its process has never restarted."""
     await leave_until_all_is_overwritten(site)
-    site.source.terms = [term(1, 1), term(20, 1)]
+    site.source.started_ms = 1
     site.source.revision += unsafe_recovery.REVISIONS_SKIPPED
     assert "recovered unsafely" in await until_stalled(site.follow(copy=2, is_guarded=True))
 
