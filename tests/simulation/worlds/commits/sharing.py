@@ -23,6 +23,7 @@ from flotta import (
 )
 from flotta._async.scheduling import batching
 from flotta.transport.status import lost
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
 from flotta_sim.checkers import LivenessViolation, SafetyViolation
 from flotta_sim.clock import stream
 from flotta_sim.loop import dispose_loops
@@ -74,7 +75,7 @@ class SharingWorld(CommitSite):
 
         async def observed(gateway: CommitGateway, stub: Any, method: str, request: Any, timeout_s: float) -> Any:
             response = await serve(gateway, stub, method, request, timeout_s)
-            if method == "Commit" and request.shared_shards and response is not None:
+            if stub is CrossShardStub and request.shared_shards and response is not None:
                 self.transcript.count("commits_shared" if response.succeeded else "commits_separated")
                 if self._loses_next_reply:
                     self._loses_next_reply = False

@@ -38,9 +38,9 @@ class RegattaTablesService(TablesServicer):
         if fault := table_name_fault(request.name):
             raise InvalidArgument(f"name {fault}")
         self._gateway.permissions.caller().require(Right.ADMIN, ALL_TABLES, "")
-        order = flotta.CreateTableRequest(name=request.name, token=uuid4().hex)
+        order = flotta.CreateWithOptionsRequest(table=flotta.CreateTableRequest(name=request.name, token=uuid4().hex))
         try:
-            made: flotta.CreateTableResponse = await self._ask("Create", order, context)
+            made: flotta.CreateTableResponse = await self._ask("CreateWithOptions", order, context)
         except AlreadyExists:
             raise InvalidArgument("table already exists") from None
         return pb.CreateTableResponse(id=made.table.table_id[1:])
