@@ -1291,7 +1291,7 @@ class RpcServer:
         request_bytes_max: int = 256 << 20,
         reply_bytes_max: int = 256 << 20,
         connections_max: int = 10_000,
-        streams_per_connection_max: int = 1_000,
+        streams_per_connection_max: int = 2_000,
         resets_per_second_max: int = 5_000,
         idle_frames_per_second_max: int = 20_000,
         keepalive_ms: int = 30_000,
@@ -1340,7 +1340,8 @@ class RpcServer:
         """The handler has consumed messages of this size. Call it for each message, even an empty one: the server stops
         reading a stream with `stream_window_bytes` of unconsumed messages."""
     def park(self, call: int) -> None:
-        """A unary call waits for something that may take long. Other calls of its connection do not wait for it."""
+        """A unary call waits for something that may take long. Other calls of its connection do not wait for it,
+        and the client of a pipeline is notified."""
     def drain(self) -> None:
         """Accept no new connections or calls. Open calls finish, and then their connections close."""
     def stop(self, grace_ms: int) -> None:

@@ -101,7 +101,7 @@ impl RpcServer {
     #[pyo3(signature = (
         methods, *, message_bytes_max=17 << 20, metadata_bytes_max=64 << 10, calls_max=20_000,
         request_bytes_max=256 << 20, reply_bytes_max=256 << 20, connections_max=10_000,
-        streams_per_connection_max=1_000, resets_per_second_max=5_000, idle_frames_per_second_max=20_000,
+        streams_per_connection_max=2_000, resets_per_second_max=5_000, idle_frames_per_second_max=20_000,
         keepalive_ms=30_000, keepalive_timeout_ms=10_000, stall_ms=20_000, stream_window_bytes=1 << 20,
         receive_window_bytes=0, value_bytes_max=0, tls=None, links=None, fast_path=None,
     ))]

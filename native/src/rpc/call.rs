@@ -123,7 +123,7 @@ impl Call {
             MethodKind::Unary => Kind::Unary,
             MethodKind::Stream => Kind::Stream(Arc::default()),
             MethodKind::Pipeline => {
-                let requests_max = conn.server.options.streams_per_connection_max;
+                let requests_max = conn.server.options.pipeline_requests_max();
                 let is_leaving = conn.server.is_draining();
                 let metadata = head.metadata.take();
                 let bytes = head.metadata_bytes;

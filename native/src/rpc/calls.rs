@@ -212,6 +212,12 @@ impl Calls {
 
     pub fn park(&mut self, id: u64, server: &Server) {
         self.with_request(id, |request| request.park(server));
+        let Some(from) = self.piped.origin(id) else { return };
+        let Some(slot) = self.slot_of(from.stream) else { return };
+        if let Some(pipeline) = self.slots[slot as usize].call.pipeline() {
+            pipeline.park(from.number);
+            self.replied.insert(from.stream);
+        }
     }
 
     pub fn fall_back(&mut self, id: u64, server: &Server, unary: Unary) {
@@ -307,7 +313,7 @@ impl Calls {
     /// Begin the requests that have arrived on a pipeline, unless its client has too many unread replies. True: the
     /// call can move on.
     fn take_piped(&mut self, slot: u32, server: &Server) -> bool {
-        let requests_max = server.options.streams_per_connection_max;
+        let requests_max = server.options.pipeline_requests_max();
         let mut has_news = false;
         while let Some(held) = self.slots.get_mut(slot as usize) {
             let is_open = held.call.phase == Phase::Open;
@@ -350,13 +356,13 @@ impl Calls {
             let text = format!("request number {number} is 0 or belongs to an open request");
             return Err(Status::new(INVALID_ARGUMENT, text));
         }
-        let requests_max = server.options.streams_per_connection_max;
+        let requests_max = server.options.pipeline_requests_max();
         let own_bytes = request.metadata_bytes();
         let own_bytes_max = server.options.metadata_bytes_max;
         let begun = if own_bytes > own_bytes_max {
             let text = format!("the request has {own_bytes} bytes of metadata: the limit is {own_bytes_max}");
             Err(Status::new(RESOURCE_EXHAUSTED, text))
-        } else if pipeline.open.len() >= requests_max as usize {
+        } else if pipeline.active() >= requests_max as usize {
             let text = format!("too many requests are open on this stream: the limit is {requests_max}");
             Err(Status::new(RESOURCE_EXHAUSTED, text))
         } else if let Some(method) = server.unary_method(request.method) {

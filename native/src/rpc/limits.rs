@@ -19,7 +19,7 @@ pub struct Options {
     /// Above it, no client with unwritten replies may.
     pub reply_bytes_max: u64,
     pub connections_max: u64,
-    /// Open streams of a connection, and also open requests of a pipeline.
+    /// Open streams of a connection.
     pub streams_per_connection_max: u32,
     /// Streams that one connection may reset in a second.
     pub resets_per_second_max: u32,
@@ -66,6 +66,11 @@ impl Options {
         }
         let text = format!("{}, and that of value {}", refusal.message, self.value_bytes_max);
         Status::new(refusal.code, text)
+    }
+
+    /// Open requests of a pipeline, besides parked ones. A parked call keeps its stream, so there are more streams.
+    pub fn pipeline_requests_max(&self) -> u32 {
+        self.streams_per_connection_max.div_ceil(2)
     }
 
     /// The flow-control window that a connection begins with.

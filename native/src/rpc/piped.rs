@@ -90,6 +90,10 @@ impl PipedRequests {
         }
     }
 
+    pub fn origin(&self, id: u64) -> Option<Origin> {
+        self.slots.get(id as u32 as usize).filter(|piped| piped.id == id).map(|piped| piped.from)
+    }
+
     /// Remove a request that is over. Returns its origin and connection. `reply_bytes`: None if the request
     /// was not answered.
     pub fn close(

@@ -15,7 +15,7 @@ use super::gathering::Gathering;
 use super::headers::{bytes_of, parse_pair, Metadata};
 use super::status::{Status, INVALID_ARGUMENT, UNAVAILABLE};
 use super::writer::Outcome;
-use crate::proto::{bytes_field_len, put_bytes, put_head, put_number, Fields};
+use crate::proto::{bytes_field_len, pack, put_bytes, put_head, put_number, Fields};
 use crate::schema::{piped_header, piped_replies, piped_reply, piped_request, piped_requests};
 use bytes::Bytes;
 use http::HeaderMap;
@@ -154,6 +154,10 @@ pub struct Pipeline {
     pub arrived: VecDeque<Bytes>,
     /// The ids of open requests, by the numbers from the client.
     pub open: HashMap<u64, u64>,
+    /// The numbers of the open requests that do not count against the limit.
+    parked: HashSet<u64>,
+    /// Those that the client has not been told of.
+    newly_parked: Vec<u64>,
     replies: VecDeque<Reply>,
     gathering: Gathering,
     /// The replies wait for others (`gathering`).
@@ -188,9 +192,25 @@ impl Pipeline {
         }
     }
 
+    pub fn park(&mut self, number: u64) {
+        if self.parked.insert(number) {
+            self.newly_parked.push(number);
+        }
+    }
+
+    /// The open requests that are not parked.
+    pub fn active(&self) -> usize {
+        self.open.len() - self.parked.len()
+    }
+
+    fn close(&mut self, number: u64) -> Option<u64> {
+        self.parked.remove(&number);
+        self.open.remove(&number)
+    }
+
     /// The next frame of the client, or none while the client has too many unread replies.
     pub fn next_arrived(&mut self, requests_max: u32) -> Option<Bytes> {
-        if self.replies.len() > requests_max as usize {
+        if self.replies.len() + self.newly_parked.len() > requests_max as usize {
             return None;
         }
         self.arrived.pop_front()
@@ -202,12 +222,12 @@ impl Pipeline {
             let numbers: HashSet<u64> = numbers.iter().copied().collect();
             self.replies.retain(|reply| !numbers.contains(&reply.number));
         }
-        numbers.iter().filter_map(|number| self.open.remove(number)).collect()
+        numbers.iter().filter_map(|number| self.close(*number)).collect()
     }
 
     /// Add a reply. `framed`: a message with the prefix of gRPC.
     pub fn reply(&mut self, number: u64, framed: Option<Bytes>, outcome: Outcome, conn: &Arc<Conn>) {
-        self.open.remove(&number);
+        self.close(number);
         let message = framed.map(|framed| Chunk::new(framed.slice(PREFIX_BYTES..), conn));
         self.replies.push_back(Reply { number, message, outcome });
     }
@@ -216,7 +236,7 @@ impl Pipeline {
     pub fn gather(&mut self, now: Instant) -> Option<Instant> {
         let bytes: usize =
             self.replies.iter().filter_map(|reply| reply.message.as_ref().map(Chunk::len)).sum();
-        let open = if bytes < FRAME_BYTES { self.open.len() } else { 0 };
+        let open = if bytes < FRAME_BYTES { self.active() } else { 0 };
         let until = self.gathering.wait(self.replies.len(), open, now);
         self.is_gathering = until.is_some();
         until
@@ -240,7 +260,8 @@ impl Pipeline {
     /// The next frame for the client, with the prefix of gRPC.
     pub fn next_frame(&mut self) -> Option<Bytes> {
         let has_replies = !self.is_gathering && !self.replies.is_empty();
-        if self.greeting.is_none() && self.departure != Departure::Unannounced && !has_replies {
+        let has_news = has_replies || !self.newly_parked.is_empty();
+        if self.greeting.is_none() && self.departure != Departure::Unannounced && !has_news {
             return None;
         }
         let mut frame = vec![0; PREFIX_BYTES];
@@ -253,6 +274,7 @@ impl Pipeline {
             self.departure = Departure::Announced;
             put_number(&mut frame, piped_replies::LEAVING, 1);
         }
+        put_bytes(&mut frame, piped_replies::PARKED, &pack(self.newly_parked.drain(..)));
         while frame.len() < FRAME_BYTES {
             let Some(mut reply) = self.replies.pop_front() else { break };
             match &mut reply.message {

@@ -107,8 +107,10 @@ class NativeHandlers:
             if not made:
                 replier.reply(number, b"")
                 continue
+            park = partial(replier.park, number)
             for call in made:  # always, because permissions may become enforced before the calls are answered
                 call.presented = presented
+                call.park = park
             opened[number] = made
             if attempts:
                 ended: dict[int, NativeAttempt] = {attempt[0]: attempt for attempt in attempts}

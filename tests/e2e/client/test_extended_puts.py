@@ -4,6 +4,7 @@ from uuid import uuid4
 
 import pytest
 from flotta import Client
+from flotta._core.requests.retries import READ
 from flotta_proto.flotta.txn_pb2 import CommitRequest, CrossShardRequest
 
 from tests.harness.cluster.dev_process import dev
@@ -53,7 +54,7 @@ def before_commits(client, monkeypatch, change):
     exchange = cluster.exchange
 
     def changed(method, request, attempts, *others, **options):
-        if options.get("changes") and txns_of(request):
+        if options.get("retry", READ).changes and txns_of(request):
             change(txns_of(request), attempts)
         return exchange(method, request, attempts, *others, **options)
 

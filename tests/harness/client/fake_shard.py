@@ -89,9 +89,9 @@ class FakeShard:
 class _Connection(ClientState):
     """Hands each request to `send`, which blocks or is awaited, as the client's calls are."""
 
-    def __init__(self, send: Callable[[Any], Any], rest: Callable[[Any], Any]) -> None:
+    def __init__(self, send: Callable[[Any], Any], backoff: Callable[[Any], Any]) -> None:
         self._send = send
-        self.rest = rest
+        self.backoff = backoff
         super().__init__()
 
     def here(self) -> _Connection:
@@ -113,7 +113,7 @@ def blocking_table(send: Callable[[Any], Any]) -> Table:
 
 
 def async_table(send: Callable[[Any], Awaitable[Any]]) -> AsyncTable:
-    async def rest(_attempts: Any) -> bool:
+    async def backoff(_attempts: Any) -> bool:
         return True
 
-    return AsyncTable(AsyncCalls(cast("Any", _Connection(send, rest)), TIMEOUT_MS, None))
+    return AsyncTable(AsyncCalls(cast("Any", _Connection(send, backoff)), TIMEOUT_MS, None))

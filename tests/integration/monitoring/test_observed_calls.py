@@ -185,7 +185,7 @@ async def test_retry_of_a_shared_commit_counts_for_each_member(address, monkeypa
 
     async def commit_after_backoff(calls, txn, attempts):
         commits.append(txn)
-        await calls.cluster.rest(attempts)
+        await calls.cluster.backoff(attempts)
         return await commit(calls, txn, attempts)
 
     async def request():

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import flotta
 import pytest
 from flotta import Call, Client
+from flotta._core.requests.retries import RetryPolicy
 from flotta._sync.commits.transactions import _FUNCTIONS
 from flotta_cluster.values import value_of
 from flotta_proto.flotta import txn_pb2 as pb
@@ -110,7 +111,9 @@ def test_retry_returns_the_first_result(client: Client) -> None:
     cluster = shop._calls.cluster
 
     def sent():
-        return cluster.exchange(_FUNCTIONS["Call"], request, shop._calls.attempts(None), changes=True)
+        return cluster.exchange(
+            _FUNCTIONS["Call"], request, shop._calls.attempts(None), retry=RetryPolicy(changes=True)
+        )
 
     answers = [sent(), sent()]
     assert answers[0].result == answers[1].result and answers[0].result.WhichOneof("value") == "map"

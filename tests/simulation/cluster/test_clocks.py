@@ -44,7 +44,7 @@ class Sdk:
         self.sent += 1
         return await getattr(KvGatewayStub(self._cluster.channel()), METHODS[type(request)])(request, timeout=5)
 
-    async def rest(self, attempts: object) -> bool:
+    async def backoff(self, attempts: object) -> bool:
         await asyncio.sleep(0.025)
         return True
 

@@ -1,9 +1,10 @@
-"""The deadline of `delete_range`. The cluster is a scripted fake that deletes nothing."""
+"""The deadlines of `delete_range`. The cluster is a scripted fake that deletes nothing."""
 
 from __future__ import annotations
 
 from typing import Any, cast
 
+import pytest
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits import range_deletes
 from flotta._async.connections import AsyncConnections
@@ -48,10 +49,11 @@ def calls_to(cluster: PagedConnections) -> AsyncCalls:
     return AsyncCalls(cast("AsyncConnections", cluster), 5_000, None)
 
 
-async def test_all_requests_of_a_deletion_share_its_deadline() -> None:
+async def test_each_request_of_a_deletion_has_the_whole_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = PagedConnections()
-    assert await range_deletes.delete_range(calls_to(cluster), KeyRange(b"k"), 1_000) == PAGES
-    assert len(cluster.deadlines_s) == PAGES + 1 and len(set(cluster.deadlines_s)) == 1
+    monkeypatch.setattr("time.monotonic", lambda: len(cluster.deadlines_s))  # each request takes a second
+    assert await range_deletes.delete_range(calls_to(cluster), KeyRange(b"k"), 2_000) == PAGES
+    assert cluster.deadlines_s == [began_s + 2 for began_s in range(PAGES + 1)]
 
 
 async def test_all_pages_of_a_transaction_share_its_deadline() -> None:

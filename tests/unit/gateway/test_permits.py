@@ -1,6 +1,7 @@
 """What a page holds and costs while it waits for a shard."""
 
 import asyncio
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -23,12 +24,14 @@ class Outage(ScanWorld):
     def __init__(self):
         super().__init__(ROWS, shards=3)
         self.script = lambda request: Reply(code=Status.UNAVAILABLE) if request.shard_id == "shard-1" else None
-        self.parked = []
+        self.parked = set()
 
     async def waiting_pages(self, count):
         wanted = len(self.parked) + count
-        PARK.set(lambda: self.parked.append(None))
-        tasks = [asyncio.create_task(self.page(timeout_ms=60_000)) for _ in range(count)]
+        tasks = []
+        for number in range(len(self.parked), wanted):
+            PARK.set(partial(self.parked.add, number))
+            tasks.append(asyncio.create_task(self.page(timeout_ms=60_000)))
         await until(lambda: len(self.parked) == wanted)
         return tasks
 

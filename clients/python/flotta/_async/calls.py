@@ -274,7 +274,7 @@ class AsyncCalls:
                     again.append(position)
                 elif must_resend:
                     again.append(position)
-            if not again or not await self.cluster.rest(attempts):
+            if not again or not await self.cluster.backoff(attempts):
                 break
             waiting = again
             received = None
@@ -288,7 +288,7 @@ class AsyncCalls:
             if response.status.code != _RATE_LIMITED:
                 return response
             attempts.pause_at_least(response.status.retry_after_ms)
-            if not await cluster.rest(attempts):
+            if not await cluster.backoff(attempts):
                 return response
 
     async def send(self, request: Request, own_id: str, timeout_ms: Duration | None) -> Any:
@@ -305,7 +305,7 @@ class AsyncCalls:
                 raise
             if response.status.code == _RATE_LIMITED:
                 attempts.pause_at_least(response.status.retry_after_ms)
-                if await cluster.rest(attempts):
+                if await cluster.backoff(attempts):
                     continue
             elif self._must_resend(own_id, request, response, attempts):
                 continue

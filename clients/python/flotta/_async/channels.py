@@ -168,7 +168,7 @@ class AsyncChannels:
             for connection in pool.connections.copy():
                 connection.close(CLOSED)
 
-    async def rest(self, attempts: Attempts) -> bool:
+    async def backoff(self, attempts: Attempts) -> bool:
         """Pause between two attempts. False: there is no time for another one, or the channels were closed."""
         if not attempts.has_time_for_pause() or await self._closed.wait(attempts.next_pause_s()):
             return False

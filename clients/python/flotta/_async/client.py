@@ -28,6 +28,7 @@ from flotta._core.addresses import GATEWAY_PORT, AddressError, parse
 from flotta._core.arguments import Token, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
 from flotta._core.request_ids import WriteIds
+from flotta._core.requests.deadlines import Deadline
 from flotta._core.values import values_of
 from flotta._observers.running_calls import note_keys
 from flotta.errors import InvalidArgumentError, NoTableError
@@ -130,10 +131,12 @@ class AsyncClient(AsyncTable[bytes]):
     async def close(self) -> None:
         """Release the locks and jobs of this event loop or process, then close its connections. Pending calls fail, and
         later calls raise UnavailableError until the client is entered again. Other event loops or processes keep their
-        connections."""
-        if self._locks is not None:
-            await self._locks._release_all()
-        await self._calls.connections.close()
+        connections. It takes at most the client's timeout; what is not released by then expires."""
+        with Deadline(self._calls.timeout_ms):
+            if self._locks is not None:
+                with Deadline(self._calls.timeout_ms / 2):  # their shard may be down, and jobs need the rest
+                    await self._locks._release_all()
+            await self._calls.connections.close()
 
     @observed("ping", on_cluster)
     async def ping(self) -> bool:
@@ -392,7 +395,8 @@ class AsyncClient(AsyncTable[bytes]):
 
         If the block raises after a loss, its exception gets a note instead. The blocking client calls `on_lost` from
         another thread. If Ctrl-C or a time limit interrupts the release, it completes in the background, or the lock
-        expires within 13 s.
+        expires within 13 s. The cluster's answer may take a second longer than `timeout_ms`; with 0, it may take the
+        client's timeout.
         """
         from flotta._async.client_locks import AsyncClientLocks  # most programs take no locks
 

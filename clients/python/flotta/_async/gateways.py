@@ -15,7 +15,7 @@ import time
 from collections.abc import Awaitable, Hashable, Sequence
 from functools import partial
 from itertools import pairwise
-from typing import Any, NamedTuple
+from typing import Any
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.health_call import ASK, SERVING
@@ -32,7 +32,7 @@ from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.flow_window import begun_flow, flow_key
 from flotta._core.requests.get_batches import serialised_gets, table_head
-from flotta._core.requests.retries import check_request_age, is_safe_to_retry, may_be_cut_off
+from flotta._core.requests.retries import READ, RetryPolicy, check_request_age, may_be_cut_off
 from flotta._core.requests.rpc_failures import (
     ADVICE,
     LOST,
@@ -75,18 +75,6 @@ _FORMS: dict[type[Request], tuple[Method, Method, str]] = {
 """The methods of a request for the default table and for a named one, and its field in an item of a batch."""
 
 
-class _Traits(NamedTuple):
-    """The properties of a message that decide whether it is retried.
-
-    `AsyncGateways.exchange` describes the last two.
-    """
-
-    is_safe: bool  # sending it twice does no harm
-    writes: bool  # one of its requests about keys is a write
-    changes: bool
-    outlasts_overload: bool
-
-
 class AsyncGateways(ClientState):
     """The gateways of a client, and the connections to them."""
 
@@ -97,7 +85,7 @@ class AsyncGateways(ClientState):
         self._token = token
         self._authorization = None if callable(token) else auth_metadata(token)
         self._channels = AsyncChannels(tls)
-        self.rest = self._channels.rest
+        self.backoff = self._channels.backoff
         self.close = self._channels.close
         self.close_sockets = self._channels.close_sockets
         self._address = addresses[0]
@@ -116,17 +104,17 @@ class AsyncGateways(ClientState):
     async def ping(self, attempts: Attempts) -> None:
         """Return once a gateway says that it serves."""
         while await self.exchange(HEALTH, ASK, attempts) != SERVING:
-            if not await self.rest(attempts):
+            if not await self.backoff(attempts):
                 raise UnavailableError(f"the gateway at {self._address} reports that it is not serving")
 
     def call(self, table: str, request: Request, attempts: Attempts) -> Awaitable[Any]:
         """The response to a request about one key."""
         default_method, named_method, _ = _FORMS[type(request)]
-        writes = () if type(request) is pb.GetRequest else (request,)
+        retry = READ if type(request) is pb.GetRequest else RetryPolicy((request,))
         if table == DEFAULT_TABLE:
-            return self.exchange(default_method, request, attempts, writes)
+            return self.exchange(default_method, request, attempts, retry=retry)
         data = request.SerializeToString()
-        return self.exchange(named_method, table_head(table, len(data)) + data, attempts, writes, table=table)
+        return self.exchange(named_method, table_head(table, len(data)) + data, attempts, retry=retry, table=table)
 
     async def call_many(self, table: str, requests: Sequence[Request], attempts: Attempts) -> list[Response]:
         """The response to each request of a batch, in order."""
@@ -136,7 +124,7 @@ class AsyncGateways(ClientState):
         for request in requests:
             getattr(add(), _FORMS[type(request)][2]).CopyFrom(request)
         writes = [request for request in requests if type(request) is not pb.GetRequest]
-        reply = await self.exchange(methods["Batch"], batch, attempts, writes, table=table)
+        reply = await self.exchange(methods["Batch"], batch, attempts, retry=RetryPolicy(writes), table=table)
         return [response_of(result) for result in _results_of(reply, len(requests))]
 
     async def get_many(
@@ -165,23 +153,13 @@ class AsyncGateways(ClientState):
         method: Method,
         message: Message | bytes,
         attempts: Attempts,
-        writes: Sequence[Request] = (),
         *,
-        metadata: Metadata = (),
+        retry: RetryPolicy = READ,
         table: str = DEFAULT_TABLE,
-        changes: bool = False,
-        safe: bool = True,
+        metadata: Metadata = (),
         waits: bool = False,
-        outlasts_overload: bool = False,
-        retry_fields: bytes = b"",
     ) -> Any:
-        """The answer to a message, from the first gateway that gives one.
-
-        `writes`: the puts and deletes in the message. `changes`: the message changes something besides their keys,
-        so a lost answer leaves the outcome in doubt. `safe`: the message may then be sent again, if its writes may.
-        `waits`: the gateway may hold the call for minutes. `outlasts_overload`: it is retried after such a refusal.
-        `retry_fields`: serialised fields that are added to the message after an attempt in doubt.
-        """
+        """The answer to a message, from the first gateway that gives one. `waits`: that may take minutes."""
         if not waits and (attempts.flow is not None or self.is_busy()):
             await self.admission.admit(flow_key(table, method.path), attempts)
         has_begun = attempts.has_begun
@@ -198,11 +176,8 @@ class AsyncGateways(ClientState):
         kind = SHORT if len(data) <= CALL_BYTES_MAX else Kind.ALONE
         if waits:
             kind = Kind.WAITING
-        is_safe = safe
-        check_age = None
-        if writes:
-            is_safe = safe and all(map(is_safe_to_retry, writes))
-            check_age = partial(check_request_age, writes, attempts)
+        is_safe = retry is READ or retry.is_safe()
+        check_age = partial(check_request_age, retry.writes, attempts) if retry.writes else None
         failovers = 0
         reply = None
         place = None
@@ -214,11 +189,13 @@ class AsyncGateways(ClientState):
                 if self._has_several and self._channels.must_leave(self._address):
                     self.switch_from(self._address)
                 address = self._address
-                body = data + retry_fields if attempts.in_doubt else data
+                body = data + retry.fields_in_doubt if attempts.in_doubt else data
                 authorization = auth_metadata(self._token) if self._authorization is None else self._authorization
                 call = Rpc(kind, method.path, body, attempts.deadline_s, authorization, metadata, flow)
                 call.may_fail_over = is_safe
                 call.on_late_reply = attempts.on_late_reply
+                if place is not None:
+                    call.on_parked = partial(self.admission.vacate, place)
                 if failovers > len(self._addresses):  # all gateways may be cut off, or by now only this one
                     call.failover_delay_s = FAILOVER_BACKOFF_S * (failovers - len(self._addresses))
                 try:
@@ -228,29 +205,28 @@ class AsyncGateways(ClientState):
                         # Behind a load balancer, a new connection may reach another gateway.
                         self._channels.retire(kind)
                         self.switch_from(address, is_failover=True)
-                        if await self.rest(attempts):
+                        if await self.backoff(attempts):
                             continue
                     elif self._has_several and may_be_cut_off(reply):
                         self.switch_from(address)
                     return reply
                 except RpcError as error:
                     failovers += error.is_failover
-                    traits = _Traits(is_safe, bool(writes), changes, outlasts_overload)
-                    await self._prepare_retry(error, address, method, attempts, traits)
+                    await self._prepare_retry(error, address, method, attempts, retry)
         finally:
             self.open_requests -= 1
             if place is not None:
                 self.admission.leave(place, reply)
 
     async def _prepare_retry(
-        self, error: RpcError, address: str, method: Method, attempts: Attempts, traits: _Traits
+        self, error: RpcError, address: str, method: Method, attempts: Attempts, retry: RetryPolicy
     ) -> None:
         """Back off after a failed attempt, or raise the caller's error if the message is not sent again."""
-        if error.code is Code.UNAUTHENTICATED and self._has_new_token() and await self.rest(attempts):
+        if error.code is Code.UNAUTHENTICATED and self._has_new_token() and await self.backoff(attempts):
             return  # nothing was done, and the gateway may know the token soon
         self._check_release(address, error, attempts)
         is_lost = error.code in LOST
-        is_read = not (traits.writes or traits.changes or attempts.in_doubt)
+        is_read = not (retry.writes or retry.changes or attempts.in_doubt)
         if is_lost and self._channels.are_closed:
             if is_read and error.was_sent:
                 raise UnansweredReadError(CLOSED) from error
@@ -258,27 +234,27 @@ class AsyncGateways(ClientState):
         if error.code in UNANSWERED and not error.others_answered:
             self.switch_from(address, is_failover=error.is_failover)
         if is_lost and not error.was_sent:
-            if await self.rest(attempts):
+            if await self.backoff(attempts):
                 return
             raise self._unreachable_error(address, error, attempts.in_doubt) from None
         if not error.was_sent and not attempts.in_doubt:
             problem = f"the gateway at {address} did not accept the request in time"
             raise UnavailableError(f"{problem}; {ADVICE}") from error
-        if not (traits.is_safe and is_lost):
-            outlasts_overload = traits.outlasts_overload or attempts.in_doubt  # only an answer ends the doubt
-            if outlasts_overload and is_overload(error) and await self.rest(attempts):
+        if not (retry.is_safe() and is_lost):
+            outlasts_overload = retry.outlasts_overload or attempts.in_doubt  # only an answer ends the doubt
+            if outlasts_overload and is_overload(error) and await self.backoff(attempts):
                 return
             raise_transport(
                 error,
                 address,
                 later=method.feature,
                 in_doubt=attempts.in_doubt,
-                changes=traits.changes,
+                changes=retry.changes,
                 is_read=is_read,
             )
-        if traits.changes or (traits.writes and not is_refusal(error)):
+        if retry.changes or (retry.writes and not is_refusal(error)):
             attempts.in_doubt = True
-        if not await self.rest(attempts):
+        if not await self.backoff(attempts):
             raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt, is_read=is_read)
 
     def _check_release(self, address: str, error: RpcError, attempts: Attempts) -> None:
@@ -300,7 +276,7 @@ class AsyncGateways(ClientState):
             except RpcError as error:
                 self._check_release(address, error, attempts)
                 self.switch_from(address)
-                if not await self.rest(attempts):
+                if not await self.backoff(attempts):
                     raise self._unreachable_error(address, error, False) from None
 
     def switch_from(self, address: str, *, is_failover: bool = False) -> None:

@@ -35,6 +35,7 @@ from flotta._async.lock_heartbeat import AsyncLockHeartbeat, new_session
 from flotta._async.primitives import Background, call_back, current_caller, current_owner, is_gone
 from flotta._core.lock_lease import SILENT_S, Lease, now_s
 from flotta._core.primatomic_arguments import checked
+from flotta._core.requests.deadlines import Deadline
 from flotta._core.requests.rpc_failures import error_name
 from flotta._with_blocks import Block, watched_exit
 from flotta.models import Data, Duration, LockInfo
@@ -43,6 +44,7 @@ from flotta.transport.methods import service
 
 FIRST_WAIT_MS: Final = 1_000  # the first request waits only briefly, to notice soon if there is no cluster
 WAIT_MS: Final = 300_000  # longest wait of one request; the client keeps its place in the queue for the next one
+ANSWER_MS: Final = 1_000  # besides the wait that a program allows: for its requests and their answers
 _LOCKS = service(pb, "LockService", "locks")
 _HOLDERS = service(pb, "HolderService", "locks")
 
@@ -113,6 +115,8 @@ class AsyncHeldLock:
 
 class AsyncLocks(ABC):
     """The lock calls of Primatomic's client."""
+
+    _timeout_ms: float
 
     def __init__(self) -> None:
         self._heartbeats: dict[object, AsyncLockHeartbeat] = {}  # by event loop or process
@@ -213,17 +217,24 @@ class AsyncLocks(ABC):
         session = self._here().session
         held = Lease(**given, session=session, read_write=read_write, renew=False)
         try:
-            return held.token if await self._take(held, wait_ms, write=write) else 0
+            with self._deadline(wait_ms):
+                return held.token if await self._take(held, wait_ms, write=write) else 0
         except BaseException:
             self._give_up_in_background(held)
             raise
+
+    def _deadline(self, wait_ms: int | None) -> Deadline:
+        """The deadline for all requests of an acquisition."""
+        if wait_ms is None:
+            return Deadline(math.inf)
+        return Deadline(wait_ms + ANSWER_MS if wait_ms else self._timeout_ms)
 
     async def _take(self, held: Lease, timeout_ms: int | None, *, write: bool = True) -> bool:
         """Acquire a lock and include it in the heartbeat. False: it was not available in time. After an exception the
         caller must give it up."""
         if not await self._acquire(held, timeout_ms, write=write):
             if timeout_ms or held.has_stray_request:
-                await self._give_up(held)  # leave the queue, and end the claim
+                await self._withdraw(held)
             return False
         if held.left_s < held.life_s / 2:  # the wait has used up most of the lease, as far as this client can know
             lost = await self._keep_alive([held])
@@ -291,6 +302,15 @@ class AsyncLocks(ABC):
     async def _send_release(self, held: Lease) -> None:
         method = "ReleaseRWLock" if held.read_write else "ReleaseLock"
         await self._lock_call(method, pb.ReleaseLockRequest, held.namespace, held.key, metadata=held.metadata)
+
+    async def _withdraw(self, held: Lease) -> None:
+        """Leave the queue, and end the claim. If the acquisition's time is over first, the background does that."""
+        try:
+            await self._send_release(held)
+        except (Unavailable, DeadlineExceeded):
+            self._give_up_in_background(held)
+        except PrimatomicError:
+            return  # it has no claim
 
     async def _give_up(self, held: Lease) -> None:
         """Release whatever the acquisition has reached: a place in the queue, the lock, or nothing."""
@@ -362,7 +382,10 @@ class AsyncLockContext:
     async def __aenter__(self) -> AsyncHeldLock:
         locks = self.locks
         block = self._blocks.pop(current_caller(), None)
-        await locks.create_lock(self.namespace, self.key)
+        until_s = now_s() + (self.timeout_ms or math.inf) / 1000
+        deadline = locks._deadline(self.timeout_ms)
+        with deadline:
+            await locks.create_lock(self.namespace, self.key)
         lease = Lease(self.namespace, self.key, new_session(), read_write=False, renew=True)
         lease.ttl_ms = self.ttl_ms
         if self.on_lost is not None:
@@ -371,12 +394,17 @@ class AsyncLockContext:
         if lease.is_orphaned:  # no `with` statement has looked up the exit
             lease.block = None
         try:
-            if await locks._take(lease, self.timeout_ms):
+            with deadline:
+                is_taken = await locks._take(lease, self.timeout_ms)
+            if is_taken:
                 self._entered[lease] = current_caller()
                 return AsyncHeldLock(locks, lease)
-        except BaseException:
+        except BaseException as error:
             locks._give_up_in_background(lease)
             self._entered.pop(lease, None)
+            if isinstance(error, DeadlineExceeded) and now_s() >= until_s:
+                text = f"the lock {self.key!r} was not available within {self.timeout_ms} ms: {error}"
+                raise DeadlineExceeded(text) from None
             raise
         raise DeadlineExceeded(f"the lock {self.key!r} was not available within {self.timeout_ms} ms")
 

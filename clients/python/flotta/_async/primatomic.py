@@ -31,6 +31,8 @@ from flotta._core.arguments import Token, tls_of, token_of
 from flotta._core.gateway_access import GatewayAccess
 from flotta._core.primatomic_arguments import checked
 from flotta._core.requests.attempts import Attempts
+from flotta._core.requests.deadlines import Deadline
+from flotta._core.requests.retries import RetryPolicy
 from flotta.errors import FlottaError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Data, Duration
@@ -88,9 +90,11 @@ class AsyncClient(AsyncLocks):
         await self.close()
 
     async def close(self) -> None:
-        """Release the locks of this event loop or process, and close its connections."""
-        await self._release_all()
-        await self._connections.close()
+        """Release the locks of this event loop or process, and close its connections, all within the client's
+        timeout."""
+        with Deadline(self._timeout_ms):
+            await self._release_all()
+            await self._connections.close()
 
     async def create_namespace(self, namespace: str) -> None:
         """Create a namespace owned by this client's credential. Does nothing if the credential already owns it."""
@@ -217,10 +221,10 @@ class AsyncClient(AsyncLocks):
         try:
             if (methods is _KEYS or methods is _REGIONS) and method != "CreateNamespace":
                 await check_call(method, AsyncCalls(self._connections, self._timeout_ms, None))
-            how: dict[str, Any] = {"metadata": metadata, "changes": changes, "safe": safe, "outlasts_overload": True}
+            retry = RetryPolicy(writes, changes, is_idempotent=safe, outlasts_overload=True)
             cluster = self._connections.here()
             return await cluster.exchange(
-                methods[method], request, attempts, writes, waits=wait_ms > FIRST_WAIT_MS, **how
+                methods[method], request, attempts, retry=retry, metadata=metadata, waits=wait_ms > FIRST_WAIT_MS
             )
         except FlottaError as error:
             raise primatomic_error(error) from error

@@ -86,7 +86,7 @@ async def _replace_with_strict(calls: AsyncCalls, cut: Snapshots, attempts: Atte
     request = pb.OpenTablesRequest(tables=list(cut))
     snapshots = await _try_strict(calls, cut, attempts)
     while snapshots is None:
-        if not await calls.cluster.rest(attempts):
+        if not await calls.cluster.backoff(attempts):
             raise UnavailableError(_NO_INSTANT)
         try:
             snapshots = await _try_strict(calls, await open_tables(calls, request, attempts), attempts)

@@ -27,7 +27,7 @@ from google.protobuf.message import Message
 from flotta._async.calls import AsyncCalls
 from flotta._core import arguments
 from flotta._core.requests.attempts import Attempts
-from flotta._core.requests.retries import nothing_written
+from flotta._core.requests.retries import METADATA_CHANGE, METADATA_READ, nothing_written
 from flotta.errors import AlreadyExistsError, NoTableError
 from flotta.models import Duration, TableInfo
 from flotta.transport.methods import service
@@ -135,7 +135,9 @@ async def _list(calls: AsyncCalls, request: pb.ListTablesRequest, attempts: Atte
 async def _ask(calls: AsyncCalls, method: str, request: Message, attempts: Attempts) -> Any:
     """The gateway's answer. While the cluster is overloaded the request is sent again."""
     changes = method != "List"
-    return await calls.cluster.exchange(_TABLES[method], request, attempts, changes=changes, outlasts_overload=True)
+    return await calls.cluster.exchange(
+        _TABLES[method], request, attempts, retry=METADATA_CHANGE if changes else METADATA_READ
+    )
 
 
 def _checked(options: OptionValues) -> OptionValues:

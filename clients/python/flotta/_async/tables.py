@@ -558,7 +558,8 @@ class AsyncTable(AsyncKeyCalls[V]):
         raises InvalidArgumentError and writes nothing.
 
         `atomic=False` writes each shard separately, without the limits across shards: after an error, the values for
-        other shards may have been stored. It locks nothing, so calls with common keys do not queue.
+        other shards may have been stored. It locks nothing, so calls with common keys do not queue. `timeout_ms`
+        then applies to each step of 16 shards.
         """
         from flotta._async.commits import bulk_puts
 
@@ -657,7 +658,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         this limit. Larger ranges are deleted in steps, and keys written concurrently may survive. With `count=False`,
         any number of keys is deleted atomically per shard, within milliseconds, and None is returned; during a split or
         merge, or for a large part of a table with indexes, this also takes several steps. After an error, some keys may
-        have been deleted: retry the call.
+        have been deleted: retry the call. `timeout_ms` applies to each step.
         """
         from flotta._async.commits import range_deletes
 

@@ -13,6 +13,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Any, Final, Self
 
+from flotta._core.requests.deadlines import leave_deadlines
 from flotta._core.tracing import leave_trace
 from flotta._core.transactions.running_functions import leave_transactions
 from flotta._observers.call_info import KEYS_MAX, CallInfo, SpanDetails
@@ -127,10 +128,11 @@ def note_error(error: type[BaseException]) -> None:
 
 def background_context() -> Context:
     """For a task that outlives the call that starts it. It belongs neither to that call nor to the caller's blocks,
-    trace or transaction."""
+    deadline, trace or transaction."""
     context = copy_context()
     context.run(_INNERMOST.set, None)
     context.run(BLOCK_OBSERVERS.set, ())
+    context.run(leave_deadlines)
     context.run(leave_trace)
     context.run(leave_transactions)
     return context

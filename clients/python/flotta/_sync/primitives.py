@@ -16,6 +16,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import TypeVar
 
+from flotta._core.requests.deadlines import within_deadline_s
 from flotta._spare_threads import run_in_spare_thread
 from flotta._threads import Event as Event
 from flotta._threads import start_thread
@@ -132,4 +133,4 @@ class Background:
         """Return when the thread has ended. When the thread calls this itself, it ends afterwards."""
         self._interrupt()
         if self._thread is not threading.current_thread():
-            self._thread.join(_STOP_TIMEOUT_S)
+            self._thread.join(within_deadline_s(_STOP_TIMEOUT_S))

@@ -10,6 +10,7 @@ from flotta_proto.flotta import sizes_pb2 as pb
 from flotta._core.arguments import tls_of
 from flotta._core.plain_text import printable
 from flotta._core.requests.attempts import Attempts
+from flotta._core.requests.retries import METADATA_READ
 from flotta._sync.gateways import Gateways
 from flotta.command_line.config import EndpointError
 from flotta.command_line.endpoints import Endpoints
@@ -26,9 +27,7 @@ def read_sizes(
     request = pb.ReadSizesRequest(table_id=table_id, with_shards=with_shards)
     try:
         with closing(Gateways(where.gateway, tls_of(where.tls), where.token)) as gateways:
-            sizes: pb.ReadSizesResponse = gateways.exchange(
-                _READ, request, Attempts(timeout_ms), outlasts_overload=True
-            )
+            sizes: pb.ReadSizesResponse = gateways.exchange(_READ, request, Attempts(timeout_ms), retry=METADATA_READ)
     except (EndpointError, FlottaError) as error:
         return no_sizes(str(error))
     return sizes

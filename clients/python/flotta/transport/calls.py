@@ -48,6 +48,7 @@ class Rpc:
     trailers: Mapping[str, str] = {}
     waiter: Any = None  # wakes the caller
     on_late_reply: Callable[[bytes], object] | None = None  # gets a reply that was under way at a cancellation
+    on_parked: Callable[[], object] | None = None  # called when the gateway reports that the call waits there
     source: Callable[[], bytes | None] | None = None  # of a stream with many requests: returns the next one
 
     def __init__(
@@ -83,6 +84,7 @@ class Rpc:
         call.may_fail_over = self.may_fail_over
         call.failover_delay_s = self.failover_delay_s
         call.on_late_reply = self.on_late_reply
+        call.on_parked = self.on_parked
         return call
 
 

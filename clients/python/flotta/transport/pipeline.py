@@ -5,7 +5,8 @@ Its successor is opened when half of either is used up, and a replaced stream st
 replaced when it stalls: Traefik reports a lost gateway only once the client has finished the stream.
 
 Invariants:
-- No call is sent on a stream before the gateway's greeting, and open calls never exceed its limit.
+- No call is sent on a stream before the gateway's greeting, and open calls never exceed its limit. Those that it has
+  parked do not count, so calls that wait for a lost shard delay no others.
 - A stream carries only calls with its own token.
 - No call fails because there is no pipeline: it is then a gRPC call of its own.
 """
@@ -13,6 +14,7 @@ Invariants:
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
@@ -53,6 +55,7 @@ class CallPipeline:
 
     def __init__(self, http2: Http2, finished: list[Rpc]) -> None:
         self.open: dict[int, Rpc] = {}
+        self._parked: set[int] = set()  # of `open`
         self.is_leaving = False  # the gateway stops soon
         self._http2 = http2
         self._finished = finished
@@ -80,7 +83,8 @@ class CallPipeline:
     def write(self, queue: CallQueue[Rpc], now_s: float) -> bool:
         """Send one frame with the first calls of the queue. False: they have to wait."""
         leg = self._current
-        if leg is None or leg.stream.unsent or self.cancelled or (room := leg.calls_max - len(self.open)) <= 0:
+        active = len(self.open) - len(self._parked)
+        if leg is None or leg.stream.unsent or self.cancelled or (room := leg.calls_max - active) <= 0:
             return False
         frame = RequestFrame()
         size = 0
@@ -110,6 +114,7 @@ class CallPipeline:
 
     def cancel(self, call: Rpc) -> None:
         """On a replaced stream nothing can be sent, so there the call runs to its end."""
+        self._parked.discard(call.number)
         if self.open.pop(call.number, None) and self._current is not None and call.stream is self._current.stream:
             self.cancelled.append(call.number)
 
@@ -140,6 +145,8 @@ class CallPipeline:
                     self._replace(leg)
             elif frame.leaving:
                 self.is_leaving = True
+            if frame.parked:
+                self._park(frame.parked)
             for reply in frame.replies[:]:  # protobuf ends an iteration with a costly IndexError
                 call = self.open.get(reply.number)
                 if call is None:
@@ -150,16 +157,26 @@ class CallPipeline:
                 else:
                     call.reply = reply.message
                 self.open.pop(call.number, None)
+                if self._parked:
+                    self._parked.discard(call.number)
                 self._finished.append(call)
         if self._current is not None and stream is self._current.stream:
             self._current.stalls_s = now_s + STALL_S if self.open else math.inf
         if stream.status is not None:
             self._fail(stream, stream.status, now_s)
 
+    def _park(self, numbers: Iterable[int]) -> None:
+        for number in numbers:
+            if (call := self.open.get(number)) is not None:
+                self._parked.add(number)
+                if call.on_parked is not None:
+                    call.on_parked()
+
     def _fail(self, stream: Stream, status: RpcError, now_s: float) -> None:
         calls = [call for call in self.open.values() if call.stream is stream]
         for call in calls:
             del self.open[call.number]
+            self._parked.discard(call.number)
             call.failure = lost(status.details if status.code else "the gateway ended the stream")
         self._finished += calls
         if self._next is not None and stream is self._next.stream:

@@ -18,8 +18,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from flotta_cluster.shard_map import Route
+from flotta_cluster.shard_map import Route, ShardMap
 from flotta_proto.flotta.storage_pb2 import GET, SCAN, SCAN_EXTENDED, SCAN_INDEX, Operation
+from flotta_proto.kvdb.coordinator_pb2 import DEAD, SUSPECT
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, READ_MODE_UNSPECIFIED, READ_YOUR_WRITES, STRONG
 
 
@@ -70,3 +71,15 @@ def next_address(route: Route, any_replica: bool, spread: int, tried: Collection
     if first not in tried:
         return first
     return next((address for address in route.candidates() if address not in tried), first)
+
+
+def shards_without_quorum(current: ShardMap) -> set[str]:
+    """The ids of the shards that have lost their majority, but not all nodes. The others accept requests, and cannot
+    serve them."""
+    down = {node_id for node_id, node in current.nodes.items() if node.status in (SUSPECT, DEAD)}
+    shards = current.shards.items() if down else ()
+    return {
+        shard_id
+        for shard_id, shard in shards
+        if len(shard.replicas) / 2 <= len(down.intersection(shard.replicas)) < len(shard.replicas)
+    }

@@ -63,6 +63,7 @@ class GatewayCall:
     timer: asyncio.TimerHandle | None = None  # ends that wait
     refused_ms = 0.0  # when the source of a mirror first refused it because of the table's state
     presented: Presented = FROM_CONTEXT
+    park: Callable[[], None] | None = None  # parks the client's request; None: the gateway makes this call for itself
     on_backoff: Callable[[GatewayCall, Failure], bool] | None = None  # decides `accepts_backoff`
     abandoned: Callable[[], None] | None = None  # called after its client has gone
     ended: Callable[[str, str], None] | None = None  # called before `done` with the shard, and a failure's code or ""
@@ -104,6 +105,10 @@ class GatewayCall:
     def accepts_backoff(self, failure: Failure) -> bool:
         """Called before each backoff. False ends the call with this failure."""
         return self.on_backoff is None or self.on_backoff(self, failure)
+
+    def held_bytes(self) -> int:
+        """The memory that stays in use while the call waits."""
+        return self.size
 
     def caller(self) -> Caller:
         return UNNAMED_CALLER

@@ -14,6 +14,7 @@ Invariants:
   abandoned.
 - Each attempt has its own number. The reply to an attempt that was given up can only end its call with a result, and
   never causes a retry.
+- A call that waits for a retry holds no place that another one needs (`parked_calls.py`).
 - `flotta_cluster.retry` decides what to do after a failure. Only requests to mirrors have further rules.
 """
 
@@ -56,7 +57,9 @@ from flotta_gateway.dispatch.call import AttemptLink, CallObserver, GatewayCall,
 from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
 from flotta_gateway.dispatch.intake import TOO_MANY, Intake
 from flotta_gateway.dispatch.open_calls import OpenCalls
+from flotta_gateway.dispatch.parked_calls import ParkedCalls
 from flotta_gateway.dispatch.permissions import Permissions
+from flotta_gateway.dispatch.reply_memory import ReplyMemory
 from flotta_gateway.dispatch.storage_link import Attempt, Reason, Unanswered
 from flotta_gateway.dispatch.tenant_rates import TenantRates
 from flotta_gateway.dispatch.tracing import CallTracer
@@ -108,8 +111,10 @@ class Dispatcher:
         self.local_nodes: frozenset[str] = frozenset()  # addresses that reads prefer (`own_zone.py`)
         self.source: forwarding.SourceLink | None = None  # None: this gateway has no `mirror_source`
         self.partition = PartitionDetector()
-        self._open = OpenCalls(clock, self._due, self._resume)
+        self.reply_memory = ReplyMemory(clock)
         room = settings.requests_max, settings.request_bytes_max
+        self._parked = ParkedCalls(*room, self.reply_memory)
+        self._open = OpenCalls(clock, self._parked, self._due, self._resume)
         self._intake = Intake(self._open, self._limits, *room, admission, traces, self.permissions, fast_path)
         self._number = 0  # the newest attempt's number
         self._spread = 0  # grows with each attempt, and deals reads out over replicas
@@ -206,6 +211,8 @@ class Dispatcher:
                 address = to or routing.next_address(route, call.any_replica, self._spread, call.history.tried)
                 if not to and call.any_replica and not call.history.tried and route.replicas:
                     address = self._read_replica(route, node_request, call.last, outgoing)
+                if self._parked.probes and (failure := self._parked.hold_back(call, route.shard_id, address)):
+                    continue
                 if address:
                     self._attempt(call, node_request, route, self._links.link_to(address), now_ms, outgoing, to)
                     return
@@ -256,10 +263,12 @@ class Dispatcher:
         may_fail_fast = call.fails_fast and not call.history.in_doubt
         if may_fail_fast and (cut_off := self.partition.explain(failure, call.route, is_watch=call.is_watch)):
             self.refuse(call, cut_off)
-        elif call.accepts_backoff(failure):
-            self._open.wait(call, decision)
-        else:
+        elif not call.accepts_backoff(failure):
             self.refuse(call, retry.final_answer(call.history, failure).failure)
+        elif no_capacity := self._parked.park(call, failure):
+            self.refuse(call, no_capacity)
+        else:
+            self._open.wait(call, decision)
         return None
 
     def _attempt(
@@ -377,6 +386,9 @@ class Dispatcher:
         """Answer a call, or try again. `shard_count` is the number of shards by which its shard was found."""
         if call.timer is not None:
             self._open.stop_waiting(call)
+        if call in self._parked.calls and (no_memory := self._parked.admit_reply(call, reply)):
+            self.refuse(call, no_memory)
+            return
         if reply.code != OK:
             failure = retry.failure_of_reply(reply, address, shard_count)
             if failure.code is KvCode.PRECONDITION_FAILED:
@@ -462,6 +474,7 @@ class Dispatcher:
 
     def map_changed(self) -> None:
         """Resume each waiting call if its route has changed."""
+        self._parked.map_changed(self._maps.current)
         self._open.map_changed(self._maps.current)
 
     def _resume(self, calls: Sequence[GatewayCall]) -> None:

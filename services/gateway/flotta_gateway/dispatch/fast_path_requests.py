@@ -4,7 +4,7 @@ and simple transactions across shards.
 
 At each change of the map, the router gets the new routes of the tables that clients may name. `storage_link.py`
 notifies it which links are up. Of a shard's replicas it gets only the nearest; if it has no link to them, Python
-takes the read and tries the others.
+takes the read and tries the others. It gets no leader for a shard without a quorum, so that Python parks its requests.
 
 While credentials are enforced, the router caches a permission when a request was allowed here. It clears the cache when
 this gateway learns of changed credentials, for example of a revoked token. It also drops each permission after a
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
+from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, table_of
 from flotta_cluster.permissions import Right
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
 from flotta_native import FastPathRouter
@@ -24,7 +24,7 @@ from flotta_proto.kvdb.coordinator_pb2 import DEAD, SUSPECT
 from flotta_runtime.monitoring.metrics import LATENCY_BUCKETS_S
 from flotta_runtime.security.credentials import KnownCredential
 
-from flotta_gateway.core.routing import nearest_replicas
+from flotta_gateway.core.routing import nearest_replicas, shards_without_quorum
 from flotta_gateway.core.shared_commits import has_unique_index
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.permissions import Permissions, permission_of
@@ -61,6 +61,7 @@ class FastPathRequests:
         # What the router has, by table.
         self._routes: dict[str, tuple[tuple[Route | None, ...], str | None, frozenset[str], _Indexes, bool]] = {}
         self._nodes_down: set[str] = set()
+        self._without_quorum: set[str] = set()
         self.now_us: Callable[[], int | None] = lambda: None  # the simulator's time; None: the router's own clock
 
     def map_changed(self, shard_map: ShardMap, local_nodes: frozenset[str] = frozenset()) -> None:
@@ -71,10 +72,13 @@ class FastPathRequests:
             del self._routes[name]
             self.router.drop_table(name)
         self._mark_suspects(shard_map)
+        without_quorum = shards_without_quorum(shard_map)
+        changed_tables = set(map(table_of, without_quorum ^ self._without_quorum))
+        self._without_quorum = without_quorum
         self.router.set_map_version(shard_map.version)
         for name, table in tables.items():
             newest = (table.routes, _writable_id(table), local_nodes, _indexes(table), has_unique_index(table))
-            if self._routes.get(name) != newest:
+            if self._routes.get(name) != newest or table.table_id in changed_tables:
                 self._routes[name] = newest
                 self._set_routes(name, table, shard_map, local_nodes)
         self.permissions_changed()  # the map says, too, whether anonymous clients may write a table
@@ -116,7 +120,8 @@ class FastPathRequests:
                 places[route.shard_id] = len(routes)
                 group = shard_map.shards[route.shard_id].detail.group_id
                 replicas = nearest_replicas(route, local_nodes)
-                routes.append((route.request_head, route.leader, replicas, route.shard_count, group))
+                leader = "" if route.shard_id in self._without_quorum else route.leader
+                routes.append((route.request_head, leader, replicas, route.shard_count, group))
         by_residue = [None if route is None else places[route.shard_id] for route in table.routes]
         is_mirror = any(route is not None and route.source for route in table.routes)
         self.router.set_table(

@@ -18,6 +18,7 @@ from flotta_cluster.permissions import ALL_TABLES
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.shard_map import Route
 from flotta_proto.flotta.storage_pb2 import GET
+from flotta_runtime.rpc.turn_service import PARK
 from flotta_runtime.security.credentials import PRESENTED
 
 from flotta_gateway.core import routing
@@ -58,6 +59,8 @@ class Intake:
         """Make the request for a storage node, and count the call as open. Raises a ServiceError for a refused call."""
         if call.presented is FROM_CONTEXT:
             call.presented = PRESENTED.get()
+        if call.park is None:
+            call.park = PARK.get()
         node_request = call.to_node_request(self.limits)
         if self.traces is not None and node_request.traceparent:
             self.traces.follow(call, node_request)
@@ -88,6 +91,7 @@ class Intake:
         call.began_ms = now_ms
         if call.presented is FROM_CONTEXT:
             call.presented = PRESENTED.get()
+        call.park = PARK.get()
         if call.node_request is None:
             return
         call.any_replica = routing.any_replica_may_serve(call.node_request)

@@ -14,6 +14,7 @@ from flotta_runtime.clock import Clock
 
 from flotta_gateway.core.deadlines import DeadlineWheel
 from flotta_gateway.dispatch.call import GatewayCall
+from flotta_gateway.dispatch.parked_calls import ParkedCalls
 
 TICK_MS: Final = 10
 # The retry of such a request may still be on its way when a late reply ends the call. It leaves nothing at the node.
@@ -31,10 +32,12 @@ class OpenCalls:
     def __init__(
         self,
         clock: Clock,
+        parked: ParkedCalls,
         due: Callable[[Sequence[GatewayCall]], None],
         resume: Callable[[Sequence[GatewayCall]], None],
     ) -> None:
         self._clock = clock
+        self._parked = parked
         self._due = due
         self._resume = resume
         self.deadlines: DeadlineWheel[GatewayCall] = DeadlineWheel(TICK_MS)
@@ -120,6 +123,8 @@ class OpenCalls:
             for number in call.overdue:
                 del self._overdue[number]
             call.overdue = ()
+        if self._parked.calls:
+            self._parked.discard(call)
         self.deadlines.discard(call)
         self.bytes -= call.size
         call.size = 0

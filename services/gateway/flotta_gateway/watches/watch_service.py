@@ -19,7 +19,6 @@ from flotta_runtime.security.credentials import PRESENTED
 from flotta_gateway.core.scans import Residue
 from flotta_gateway.dispatch.call import Presented
 from flotta_gateway.dispatch.node_call import RequestFailed
-from flotta_gateway.dispatch.reply_memory import ReplyMemory
 from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.routing import Routing
 from flotta_gateway.scans.scanner import Scanner
@@ -53,7 +52,7 @@ class Watches:
         self._max = watches_max
         self._rate = ChangeRate(clock.monotonic_ms())
         self._newest = RevisionLookup(routing, spawn)
-        self.memory = ReplyMemory(clock)
+        self.memory = routing.dispatcher.reply_memory
         self.holds = Holds(self._permissions, self.memory, clock)
         self.delivery = Delivery(self.holds, self.memory, clock)
         self.open_count = 0

@@ -100,6 +100,15 @@ async def start(client):
     assert not (state.open_requests or state.admission.waiting or state.admission._flows or state.admission._expiries)
 
 
+async def test_parked_requests_hold_no_place(client, gateway, start):
+    await start(client.get("k") for _ in range(4 * WINDOW))
+    for rpc in list(gateway.open):
+        rpc.on_parked()
+    await settle()
+    assert len(gateway.open) == 2 * WINDOW
+    assert await gateway.answer() == ["Get"] * WINDOW
+
+
 async def test_snapshots_finish_before_new_ones_open(client, gateway, start):
     async def read():
         async with client.table("t").snapshot() as view:

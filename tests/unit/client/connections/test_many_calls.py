@@ -40,7 +40,7 @@ class Script:
                 result.result.number = 7
         return pb.CallManyResponse(results=results)
 
-    async def rest(self, _attempts: Attempts) -> bool:
+    async def backoff(self, _attempts: Attempts) -> bool:
         return bool(self.answers)
 
 

@@ -54,6 +54,21 @@ def test_the_stream_has_the_token_and_no_deadline(wired):
     assert "grpc-timeout" not in stream.headers
 
 
+def test_parked_call_holds_no_place():
+    wired = pipelined(Peer(requests_max=1))
+    parked, second, third = (wired.submit(message) for message in (b"1", b"2", b"3"))
+    notices = []
+    parked.on_parked = lambda: notices.append(parked)
+    wired.settle()
+    assert second.stream is None
+    say(wired, parked=[parked.number])
+    assert notices == [parked] and second.stream is not None
+    wired.peer.echo(parked.number)
+    assert wired.settle() == [parked] and third.stream is None
+    wired.peer.echo(second.number)
+    assert wired.settle() == [second] and third.stream is not None
+
+
 def test_rare_calls_open_no_pipeline():
     wired = Wired()
     for _ in range(3):

@@ -52,6 +52,19 @@ async def rows(changes: flotta.AsyncWatch, count: int) -> list[Any]:
         return [(await anext(changes)).rows for _ in range(count)]
 
 
+async def test_next_keeps_its_timeout_at_an_unresponsive_gateway(
+    gateways: list[FakeGateway], watches: FakeWatches
+) -> None:
+    watches.script = [1, "hang"]
+    async with AsyncClient(gateways[0].address, timeout_ms=3_600_000) as client, client.watch() as changes:
+        watches.tell()
+        async with asyncio.timeout(60):
+            while len(watches.seen) < 2:
+                assert await changes.next(timeout_ms=20) is None
+            assert await changes.next(timeout_ms=20) is None
+        assert len(watches.seen) == 2, "the same stream is still awaited"
+
+
 async def test_watch_delivers_changes_made_after_it_starts(client: AsyncClient, watches: FakeWatches) -> None:
     await watches.change({b"web:a": b"0"})
     async with client.table("t").watch("web:") as changes:

@@ -68,7 +68,7 @@ def is_idle(running: Served) -> bool:
 
 
 def test_each_request_has_its_own_reply_and_waits_for_no_other() -> None:
-    with served(echo=False, methods=ALL, streams_per_connection_max=50) as running, pipeline(running) as client:
+    with served(echo=False, methods=ALL, streams_per_connection_max=100) as running, pipeline(running) as client:
         assert client.first.requests_max == 50
         client.send(ask(1, b"slow"), ask(2, b"quick"))
         slow, quick = wait_until(lambda: len(running.unary) == 2 and running.unary)
@@ -86,7 +86,7 @@ def test_each_request_has_its_own_reply_and_waits_for_no_other() -> None:
 
 
 def test_a_thousand_requests_at_once_are_answered_in_few_frames() -> None:
-    with served(methods=ALL, streams_per_connection_max=2_000) as running, pipeline(running) as client:
+    with served(methods=ALL, streams_per_connection_max=4_000) as running, pipeline(running) as client:
         client.send(*(ask(number, b"%d" % number) for number in range(1, 1_001)))
         replies = client.replies(1_000)
         assert replies == {number: (0, "", b"%d" % number) for number in range(1, 1_001)}
@@ -131,8 +131,23 @@ def test_cancelled_request_is_reported_and_its_number_freed() -> None:
         assert client.replies(2) == {2: (0, "", b""), 1: (0, "", b"again")}
 
 
+def test_parked_request_is_reported_once_and_holds_no_place() -> None:
+    with served(echo=False, methods=ALL, streams_per_connection_max=4) as running, pipeline(running) as client:
+        client.send(ask(1), ask(2))
+        first, second = wait_until(lambda: len(running.unary) == 2 and running.unary)
+        running.server.park(first[0])
+        assert next(client.call).parked == [1]
+        running.server.park(first[0])
+        running.server.park(second[0])
+        assert next(client.call).parked == [2]
+        running.server.reply_many([(first[0], b"")])
+        assert client.replies(1).keys() == {1}
+        client.send(ask(3), ask(4), ask(5), cancelled=[2])
+        assert client.replies(1) == {5: (8, "too many requests are open on this stream: the limit is 2", b"")}
+
+
 def test_unservable_request_is_refused_and_others_continue() -> None:
-    with served(echo=False, methods=ALL, streams_per_connection_max=2) as running, pipeline(running) as client:
+    with served(echo=False, methods=ALL, streams_per_connection_max=4) as running, pipeline(running) as client:
         client.send(ask(1, method="/test.Echo/Other"), ask(2, method=STREAM), ask(3, method=OPEN))
         client.send(ask(4), ask(5), ask(6))
         replies = client.replies(4)
@@ -195,7 +210,7 @@ def test_a_cancelled_request_gets_no_more_of_its_reply() -> None:
 
 def test_unread_replies_pause_further_requests() -> None:
     """More replies than a client of grpc takes unread."""
-    with served(methods=ALL, streams_per_connection_max=10) as running, pipeline(running) as client:
+    with served(methods=ALL, streams_per_connection_max=20) as running, pipeline(running) as client:
         for frame in range(200):
             client.send(*(ask(20 * frame + number, method="x" * 10_000) for number in range(1, 21)))
         wait_until(lambda: running.server.stats().request_bytes >= 1 << 20)

@@ -26,6 +26,7 @@ from flotta._async.connections import Cluster
 from flotta._core.messages import raise_unless_ok
 from flotta._core.request_ids import WriteIds
 from flotta._core.requests.attempts import Attempts
+from flotta._core.requests.retries import RetryPolicy
 from flotta._core.transactions.txn_accesses import TableAccesses
 from flotta._core.transactions.txn_routing import shards_of
 
@@ -74,7 +75,7 @@ class _BlindCommit(SharedCommit[pb.CrossShardResponse]):
         retry_fields = cross_shard.retry_fields_of(self._home_id)
         sent_s = time.monotonic()
         response: pb.CrossShardResponse = await calls.cluster.exchange(
-            cross_shard.COMMIT_ACROSS, request, attempts, changes=True, retry_fields=retry_fields
+            cross_shard.COMMIT_ACROSS, request, attempts, retry=RetryPolicy(changes=True, fields_in_doubt=retry_fields)
         )
         ids.heard(response)
         if attempts.in_doubt and response.status.code == Status.RATE_LIMITED:

@@ -68,9 +68,7 @@ async def put_many(
         raise InvalidArgumentError(
             f"entries has {len(values)} keys; the limit is {most}{when}", reason=ErrorReason.TOO_MANY_ITEMS
         )
-    if values:
-        timeout_ms = await check_class(calls, timeout_ms)
-    attempts = calls.attempts(timeout_ms)
+    attempts = calls.attempts(await check_class(calls, timeout_ms) if values else timeout_ms)
 
     def txn_of(keys: Collection[bytes]) -> pb.Txn:
         txn = pb.Txn()
@@ -108,7 +106,7 @@ async def put_many(
     has_written = False
     while groups:
         outcomes = await run_all([partial(write, keys) for keys in groups[:SHARDS_AT_ONCE]])
-        attempts.has_begun = True  # each request has only marked its own copy
+        attempts = calls.continued(attempts.flow).attempts(timeout_ms)  # for the next shards
         has_written = has_written or [] in outcomes
         if errors := [outcome for outcome in outcomes if isinstance(outcome, FlottaError)]:
             worst = max(errors, key=lambda error: error.effect is Effect.UNKNOWN)  # doubt must not be hidden

@@ -1,4 +1,4 @@
-"""Deletes a range of keys: in one transaction if possible, otherwise in steps.
+"""Deletes a range of keys: in one transaction if possible, otherwise in steps. Each request has the whole timeout.
 
 Invariant: the rows of queues are deleted only by a range that begins or ends among them, or by one without any bound.
 """
@@ -21,6 +21,7 @@ from flotta._core.error_fields import in_steps
 from flotta._core.messages import raise_unless_ok, scan_request
 from flotta._core.paging.queue_filter import around_queues, spares_queues
 from flotta._core.requests.attempts import Attempts
+from flotta._core.requests.retries import RetryPolicy
 from flotta.errors import FlottaError
 from flotta.models import Delete, Duration
 from flotta.transport.methods import service
@@ -33,51 +34,53 @@ TXN_ROWS_MAX = 10_000
 
 async def delete_range(calls: AsyncCalls, keys: KeyRange, timeout_ms: Duration | None) -> int:
     """Delete a range from `checked_deletion`, and count its keys."""
-    attempts = calls.attempts(timeout_ms)
+    pager = AsyncPager(calls, timeout_ms)
     low, high = keys.bounds()
     if high and low >= high:
         return 0
-    return await _delete_counting(calls, await _parts_to_delete(calls, keys, attempts), attempts)
+    return await _delete_counting(calls, await _parts_to_delete(pager, keys), timeout_ms)
 
 
 async def clear_range(calls: AsyncCalls, keys: KeyRange, timeout_ms: Duration | None) -> None:
     """Delete a range without counting its keys: in milliseconds, unless its shards are splitting or merging."""
-    attempts = calls.attempts(timeout_ms)
-    parts = await _parts_to_delete(calls, keys, attempts)
+    parts = await _parts_to_delete(AsyncPager(calls, timeout_ms), keys)
     with in_steps():  # each shard deletes its keys by itself
         for part in parts:
             low, high = part.bounds()
             clear = pb.ClearRequest(table=calls.table, start=low, end=high, everything=not low and not high)
-            if (await _clear(calls, clear, attempts, changes=True)).changing:
-                await _delete_counting(calls, [part], attempts)
+            response = await _clear(calls, clear, calls.attempts(timeout_ms), changes=True)
+            calls = calls.continued()
+            if response.changing:
+                await _delete_counting(calls, [part], timeout_ms)
 
 
-async def _parts_to_delete(calls: AsyncCalls, keys: KeyRange, attempts: Attempts) -> list[KeyRange]:
-    pager = AsyncPager(calls, attempts=attempts)
+async def _parts_to_delete(pager: AsyncPager, keys: KeyRange) -> list[KeyRange]:
     await check_written_bounds(pager, keys)
     if spares_queues(keys, everything=True) and await may_hold_queues(pager):
         return around_queues(keys)
     return [keys]
 
 
-async def _delete_counting(calls: AsyncCalls, parts: list[KeyRange], attempts: Attempts) -> int:
-    scans = [_scan_keys(calls, part, attempts) for part in parts]
-    if await _fit_one_transaction(scans) and (count := await _delete_at_once(calls, parts, attempts)) is not None:
+async def _delete_counting(calls: AsyncCalls, parts: list[KeyRange], timeout_ms: Duration | None) -> int:
+    is_small = await _fit_one_transaction([_scan_keys(calls, part, timeout_ms) for part in parts])
+    calls = calls.continued()  # the first page was admitted
+    if is_small and (count := await _delete_at_once(calls, parts, calls.attempts(timeout_ms))) is not None:
         return count
     # A mirror may lack keys that its source has. It answers a deletion of nothing once it has caught up.
-    await _clear(calls, pb.ClearRequest(table=calls.table, start=b"\0", end=b"\0"), attempts, changes=False)
+    nothing = pb.ClearRequest(table=calls.table, start=b"\0", end=b"\0")
+    await _clear(calls, nothing, calls.attempts(timeout_ms), changes=False)
     total = 0
     with in_steps():
-        for scan in scans:
-            async for page in scan.pages():
-                total += await _delete_chunk(calls, [entry.key for entry in page.entries], attempts)
+        for part in parts:
+            async for page in _scan_keys(calls, part, timeout_ms).pages():
+                total += await _delete_chunk(calls, [entry.key for entry in page.entries], calls.attempts(timeout_ms))
     return total
 
 
-def _scan_keys(calls: AsyncCalls, keys: KeyRange, attempts: Attempts) -> AsyncScan[bytes]:
+def _scan_keys(calls: AsyncCalls, keys: KeyRange, timeout_ms: Duration | None) -> AsyncScan[bytes]:
     request = scan_request(*keys)
     request.keys_only = True
-    return AsyncScan(AsyncPager(calls, attempts=attempts), request, 0, CHUNK_ROWS)
+    return AsyncScan(AsyncPager(calls, timeout_ms), request, 0, CHUNK_ROWS)
 
 
 async def _fit_one_transaction(scans: list[AsyncScan[bytes]]) -> bool:
@@ -91,7 +94,8 @@ async def _fit_one_transaction(scans: list[AsyncScan[bytes]]) -> bool:
 
 
 async def _clear(calls: AsyncCalls, request: pb.ClearRequest, attempts: Attempts, *, changes: bool) -> pb.ClearResponse:
-    send = partial(calls.cluster.exchange, _CLEAR, request, attempts, changes=changes, safe=not changes)
+    retry = RetryPolicy(changes=changes, is_idempotent=not changes)
+    send = partial(calls.cluster.exchange, _CLEAR, request, attempts, retry=retry)
     response: pb.ClearResponse = await calls.retry_on_overload(send, attempts)
     raise_unless_ok(response.status)
     return response
@@ -117,7 +121,7 @@ async def _delete_chunk(calls: AsyncCalls, keys: Sequence[bytes], attempts: Atte
         return count
     count = 0
     deletes = [Delete(key) for key in keys]
-    for result in await calls.continued(attempts.flow).batch(deletes, attempts.left_s() * 1000):
+    for result in await calls.batch(deletes, attempts.left_s() * 1000):
         if isinstance(result, FlottaError):
             raise result
         count += result is not None

@@ -18,7 +18,7 @@ from flotta._async.calls import AsyncCalls
 from flotta._core import arguments
 from flotta._core.messages import raise_unless_ok
 from flotta._core.requests.attempts import Attempts
-from flotta._core.requests.retries import raise_in_doubt, renewed_id
+from flotta._core.requests.retries import READ, RetryPolicy, raise_in_doubt, renewed_id
 from flotta._core.tracing import add_trace
 from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError
 from flotta.models import Call, Data, Duration
@@ -76,16 +76,16 @@ async def until_known(
     ids = calls.ids
     if writes and ids is not None and not request.ctx.request_id:
         request.ctx.request_id = ids.new()
-    safe = not writes or ids is not None
+    retry = READ
+    if writes:
+        retry = RetryPolicy(changes=True, is_idempotent=ids is not None, fields_in_doubt=retry_fields)
     cluster = calls.cluster
     table = calls.table
     while True:
-        response = await cluster.exchange(
-            method, request, attempts, table=table, changes=writes, safe=safe, waits=waits, retry_fields=retry_fields
-        )
+        response = await cluster.exchange(method, request, attempts, retry=retry, table=table, waits=waits)
         if response.status.code == _RATE_LIMITED:
             attempts.pause_at_least(response.status.retry_after_ms)
-            if await cluster.rest(attempts):
+            if await cluster.backoff(attempts):
                 continue
         if ids is None or not renewed_id(ids, request, response, attempts):
             break
@@ -155,8 +155,8 @@ async def invoke_many(calls: AsyncCalls, given: Iterable[Call], timeout_ms: Dura
 
     async def send(positions: Sequence[int]) -> Sequence[pb.CallResponse]:
         batch = pb.CallManyRequest(table=calls.table, calls=[requests[position] for position in positions])
-        safe = ids is not None
-        answer = await cluster.exchange(_FUNCTIONS["CallMany"], batch, attempts, changes=True, safe=safe)
+        retry = RetryPolicy(changes=True, is_idempotent=ids is not None)
+        answer = await cluster.exchange(_FUNCTIONS["CallMany"], batch, attempts, retry=retry)
         if len(answer.results) != len(positions):
             raise InternalError(f"the gateway returned {len(answer.results)} results for {len(positions)} calls")
         return cast("Sequence[pb.CallResponse]", answer.results)

@@ -71,7 +71,7 @@ async def _commit(
             response.succeeded = False
             return response
         await reservation.release()
-        if attempts.is_over() or (attempt >= _ATTEMPTS_AT_ONCE and not await calls.cluster.rest(attempts)):
+        if attempts.is_over() or (attempt >= _ATTEMPTS_AT_ONCE and not await calls.cluster.backoff(attempts)):
             break
         if attempt > 1:
             await reservation.take_keys(calls.table, list(rows))

@@ -19,7 +19,7 @@ from flotta._core.indexes.client_indexes import indexes_of
 from flotta._core.messages import raise_unless_read
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
-from flotta._core.requests.retries import nothing_written
+from flotta._core.requests.retries import METADATA_CHANGE, METADATA_READ, nothing_written
 from flotta.errors import NoIndexError
 from flotta.transport.methods import service
 
@@ -65,7 +65,7 @@ async def list_statuses(calls: AsyncCalls, attempts: Attempts) -> dict[str, pb.I
     """By name, in that order."""
     request = pb.ListIndexesRequest(table=calls.table)
     with nothing_written("the indexes cannot be listed"):
-        listed: Any = await calls.cluster.exchange(_METHODS["List"], request, attempts, outlasts_overload=True)
+        listed: Any = await calls.cluster.exchange(_METHODS["List"], request, attempts, retry=METADATA_READ)
     return {status.index.name: status for status in statuses_in(listed)}
 
 
@@ -73,7 +73,7 @@ async def list_definitions(calls: AsyncCalls, attempts: Attempts) -> list[IndexD
     """From the shard map of a gateway."""
     request = pb.ListIndexesRequest(table=calls.table, definitions_only=True)
     with nothing_written():
-        listed: Any = await calls.cluster.exchange(_METHODS["List"], request, attempts, outlasts_overload=True)
+        listed: Any = await calls.cluster.exchange(_METHODS["List"], request, attempts, retry=METADATA_READ)
     return [status.index for status in statuses_in(listed)]
 
 
@@ -87,9 +87,9 @@ async def get_status(calls: AsyncCalls, name: str, attempts: Attempts) -> pb.Ind
 async def send_create(calls: AsyncCalls, index: IndexDefinition, attempts: Attempts, index_id: int = 0) -> None:
     """With `index_id`, declares that index again."""
     request = pb.CreateIndexRequest(table=calls.table, index=index, index_id=index_id)
-    await calls.cluster.exchange(_METHODS["Create"], request, attempts, changes=True, outlasts_overload=True)
+    await calls.cluster.exchange(_METHODS["Create"], request, attempts, retry=METADATA_CHANGE)
 
 
 async def send_drop(calls: AsyncCalls, index: IndexDefinition, attempts: Attempts) -> None:
     request = pb.DropIndexRequest(table=calls.table, name=index.name, index_id=index.id)
-    await calls.cluster.exchange(_METHODS["Drop"], request, attempts, changes=True, outlasts_overload=True)
+    await calls.cluster.exchange(_METHODS["Drop"], request, attempts, retry=METADATA_CHANGE)

@@ -32,6 +32,7 @@ from flotta._core.lock_lease import now_s
 from flotta._core.queues.job_lease import AckBatch, ConsumerLease, JobHold
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.requests.attempts import Attempts, jitter
+from flotta._core.requests.deadlines import Deadline
 from flotta._core.requests.retries import CLUSTER_FAILURES
 from flotta.errors import FlottaError, InvalidArgumentError, NoTableError, UnavailableError
 from flotta.models import Duration, V
@@ -148,11 +149,12 @@ class AsyncConsumer(Generic[V]):
             return
         if has_crashed:
             self._keeper.forget_running_jobs()
-        try:
-            if (poll := self._poll) is not None:
-                await self._abandon(poll)
-        finally:
-            await self._close_keeper()
+        with Deadline(self._keeper.calls.timeout_ms):
+            try:
+                if (poll := self._poll) is not None:
+                    await self._abandon(poll)
+            finally:
+                await self._close_keeper()
 
     async def _close_keeper(self) -> None:
         try:
@@ -349,7 +351,7 @@ class AsyncConsumer(Generic[V]):
     async def _abandon(self, poll: JobPoll) -> None:
         """End a poll, so that it wins no job for a process that is about to exit."""
         poll.is_abandoned = True
-        attempts = Attempts(END_POLL_MS)
+        attempts = Attempts(min(END_POLL_MS, self._keeper.calls.timeout_ms / 2))  # its jobs need the rest
         while self._poll is poll and not attempts.is_over() and not self._keeper.is_inherited:
             if not poll.is_shared and (lease := self._keeper.lease) is not None:
                 with suppress(FlottaError):  # the poll then ends by itself

@@ -71,7 +71,7 @@ async def ensure_table(calls: AsyncCalls, attempts: Attempts) -> None:
             except PermissionDeniedError as error:
                 advice = f"ask an administrator to run `flotta table create {name} --tags`"
                 raise PermissionDeniedError(f"the queue's table {name} does not exist; {advice} ({error})") from None
-            if not await calls.cluster.rest(attempts):
+            if not await calls.cluster.backoff(attempts):
                 raise UnavailableError(f"nothing was done: table {name} is still being created")
         if status.code != Status.NOT_FOUND:
             raise_unless_ok(status)

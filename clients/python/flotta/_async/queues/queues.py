@@ -48,6 +48,7 @@ from flotta._core.queues.schedule_spec import (
 )
 from flotta._core.request_ids import WriteIds
 from flotta._core.requests.attempts import Attempts
+from flotta._core.requests.deadlines import Deadline
 from flotta._core.requests.flow_window import JOBS, flow_key
 from flotta._observers.observed_jobs import traced_send
 from flotta.errors import DecodeError, InvalidArgumentError, NoTableError, PayloadTooLargeError
@@ -274,7 +275,7 @@ class AsyncQueue(Generic[V]):
         """Return a job's state, or None if it is finished, cancelled or unknown."""
         attempts = self._calls.attempts(timeout_ms)
         markers = self._markers(timeout_ms)
-        with suppress(NoTableError):
+        with suppress(NoTableError), Deadline(attempts.timeout_s * 1000):
             if (row := await markers.find(_checked(job_id), attempts)) is not None:
                 jobs = await self._describe([row], await markers.state_of(row), attempts)
                 return next(iter(jobs), None)
@@ -531,7 +532,7 @@ class AsyncQueue(Generic[V]):
         ignored."""
         attempts = self._calls.attempts(timeout_ms)
         markers = self._markers(timeout_ms)
-        with suppress(NoTableError):
+        with suppress(NoTableError), Deadline(attempts.timeout_s * 1000):
             while (row := await markers.find(job_id, attempts)) is not None:
                 if await markers.state_when_due(row) not in states:
                     break

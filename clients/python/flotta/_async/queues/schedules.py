@@ -41,7 +41,7 @@ async def declare_schedule(calls: AsyncCalls, declared: ScheduleDeclaration, tim
         response = await commit(calls, write_txn(key, 0 if row is None else row.version, schedule), attempts)
         if response.succeeded:
             return True
-        if not await calls.cluster.rest(attempts):
+        if not await calls.cluster.backoff(attempts):
             raise UnavailableError("nothing was done: the schedule kept changing until the call timed out")
 
 
@@ -71,7 +71,7 @@ async def replace_schedules(
         raise_unless_ok(response.status)
         if response.succeeded:
             return True
-        if not await calls.cluster.rest(attempts):
+        if not await calls.cluster.backoff(attempts):
             raise UnavailableError("nothing was done: the schedules kept changing until the call timed out")
 
 

@@ -5,8 +5,9 @@ calls and finish none. So only new calls wait, while their flow has a full windo
 
 Invariants:
 - A call that has begun never waits here. Neither does a call that is made within a transaction's function.
-- Only a call that awaits an answer holds a place, and a long poll holds none. A call that was just admitted holds one
-  until the next turn of the loop. So no place depends on user code, and nested calls cannot deadlock.
+- Only a call that awaits an answer holds a place. A long poll holds none, and neither does a request that its gateway
+  has parked. A call that was just admitted holds one until the next turn of the loop. So no place depends on user code
+  or a lost shard, and nested calls cannot deadlock.
 - No call is refused before its deadline. The order is that of `CallQueue`: the oldest first, but the newest first while
   the oldest is late.
 - A waiting call costs only a future. The line is bounded by its callers: each leaves at its deadline.
@@ -70,11 +71,13 @@ class _Flow:
         return self.open + self.starting < self.window.size
 
 
-class Place(NamedTuple):
+@dataclass(slots=True)
+class Place:
     """The place of one open request in its window."""
 
     flow: _Flow
     sent: Sent
+    is_vacated: bool = False
 
 
 class Admission:
@@ -124,13 +127,21 @@ class Admission:
 
     def leave(self, place: Place, reply: Any) -> None:
         """Free the place of a finished request, and adjust its flow's window. `reply` is None if it got none."""
+        if place.is_vacated:  # the time of its reply says nothing about load
+            return
         flow = place.flow
-        flow.open -= 1
         if isinstance(status := getattr(reply, "status", None), Status) and status.code == Status.RATE_LIMITED:
             flow.window.note_refusal()
         elif reply is not None and not may_be_cut_off(reply):
             flow.window.note_answer(place.sent, time.monotonic(), is_full=flow.queue.first is not None)
-        self._advance_soon(flow)
+        self.vacate(place)
+
+    def vacate(self, place: Place) -> None:
+        """Free the place of a request that is still open, but that its gateway has parked."""
+        if not place.is_vacated:
+            place.is_vacated = True
+            place.flow.open -= 1
+            self._advance_soon(place.flow)
 
     def _flow(self, key: FlowKey) -> _Flow:
         if key not in self._flows:

@@ -102,7 +102,7 @@ class AsyncContention:
         """A queue at the commit shows contention at once. But those who have lost a race for an empty range mostly
         write nothing in their next run, and reservations in all shards of a query are slow."""
         with CallCounts():  # this backoff precedes a rerun, so it must not count as a retry
-            if conflicts > CONFLICTS_AT_ONCE and not await self._cluster.rest(self._attempts):
+            if conflicts > CONFLICTS_AT_ONCE and not await self._cluster.backoff(self._attempts):
                 raise UnavailableError("nothing was done")
         for place in lost.contended(before)[:1]:
             await self._wait_at_key(place, PermitQueue(1, lost.took_s))

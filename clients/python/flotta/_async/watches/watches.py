@@ -66,6 +66,7 @@ class AsyncWatch(Generic[V]):
         self._address = ""
         self._messages: AsyncStream | None = None
         self._opened_s = 0.0
+        self._silent_s_max = SILENT_S  # shorter before the first message
         self._has_heard = False  # whether the gateway has sent a message on this connection
         self._heard_s = time.monotonic()  # when the last message came
         self._next_search_s = 0.0  # no gateway is looked for before this time
@@ -81,7 +82,7 @@ class AsyncWatch(Generic[V]):
         self._gateways = cast("AsyncGateways", self._calls.cluster)
         self._process = os.getpid()
         try:
-            await self._begin(attempts, attempts)
+            await self._begin(attempts, attempts, math.inf)
             return self
         except BaseException:
             self._stop()
@@ -110,8 +111,8 @@ class AsyncWatch(Generic[V]):
         """Return the next change, or None if none arrives within `timeout_ms`. Without `timeout_ms`, waits
         indefinitely. `token` may advance even if None is returned.
 
-        The call can overrun `timeout_ms` by a second while no gateway is reachable, or by up to the call timeout if a
-        gateway is reachable but unresponsive. Raises UnavailableError once the watch or its client is closed.
+        While it connects to a gateway, the call can overrun `timeout_ms` by a second. Raises UnavailableError once the
+        watch or its client is closed.
         """
         wait_s = math.inf if timeout_ms is None else arguments.timeout_ms(timeout_ms) / 1000
         given = self._given()
@@ -222,8 +223,10 @@ class AsyncWatch(Generic[V]):
         while not self._is_over():
             self._check_process()
             if self._messages is not None:
-                if await self._read(max(0.0, min(SILENT_S - self._silent_s(), until_s - time.monotonic()))) is None:
+                if (trouble := await self._read(until_s)) is None:
                     return
+                if not self._has_heard:
+                    self._note_search(trouble)
                 if time.monotonic() - self._opened_s < PAUSE_S:
                     self._next_search_s = time.monotonic() + PAUSE_S
                 continue
@@ -234,19 +237,21 @@ class AsyncWatch(Generic[V]):
                 await self._closed.wait(min(self._next_search_s, until_s) - now_s)
                 continue
             try:
-                left_ms = max(until_s - now_s, PAUSE_S) * 1000
-                await self._begin(self._calls.attempts(None), Attempts(min(self._calls.timeout_ms, left_ms)))
-                self._is_searching = False
+                search = Attempts(min(self._calls.timeout_ms, max(until_s - now_s, PAUSE_S) * 1000))
+                await self._begin(self._calls.attempts(None), search, until_s)
                 return
             except (UnavailableError, RateLimitedError) as error:
-                if not self._is_searching and not self._is_over():
-                    _LOG.warning("a watch of table %s is waiting for a gateway: %s", self._progress.table, error)
-                self._is_searching = True
+                self._note_search(error)
                 self._next_search_s = time.monotonic() + PAUSE_S
 
-    async def _begin(self, attempts: Attempts, search: Attempts) -> None:
+    def _note_search(self, trouble: FlottaError) -> None:
+        if not self._is_searching and not self._is_over():
+            _LOG.warning("a watch of table %s is waiting for a gateway: %s", self._progress.table, trouble)
+        self._is_searching = True
+
+    async def _begin(self, attempts: Attempts, search: Attempts, until_s: float) -> None:
         """Open a stream from the current position, and read its first message. `search` is the time to reach one, and
-        `attempts` the time in which it must answer."""
+        `attempts` the time in which it must answer. If `until_s` comes first, a later `_read` waits for the rest."""
         gateways = cast("AsyncGateways", self._gateways)
         request = self._progress.request()
         trouble: FlottaError | None = None
@@ -257,14 +262,15 @@ class AsyncWatch(Generic[V]):
             self._has_heard = False
             self._address = address
             self._messages = messages
-            failure = await self._read(gateways.share_s(attempts))
+            self._silent_s_max = gateways.share_s(attempts)
+            failure = await self._read(until_s)
             if failure is None:
                 return
             trouble = trouble or failure  # the last attempt is short, so the first reason is more informative
-            if self._is_over() or not await gateways.rest(search):
+            if self._is_over() or not await gateways.backoff(search):
                 raise trouble
 
-    async def _read(self, timeout_s: float) -> FlottaError | None:
+    async def _read(self, until_s: float) -> FlottaError | None:
         """Read the next message, if one arrives in time. Returns the reason if the watch must move to another
         gateway."""
         messages = self._messages
@@ -272,8 +278,9 @@ class AsyncWatch(Generic[V]):
         if messages is None or self._is_over():
             self._drop()
             return UnavailableError("the watch is closed")
+        silent_at_s = max(self._opened_s, self._heard_s) + self._silent_s_max
         try:
-            message = await messages.peek(timeout_s)
+            message = await messages.peek(max(0.0, min(silent_at_s, until_s) - time.monotonic()))
         except RpcError as error:
             self._drop()
             if self._is_over():
@@ -284,11 +291,13 @@ class AsyncWatch(Generic[V]):
         else:
             if message is not None:
                 self._has_heard = True
+                self._is_searching = False
+                self._silent_s_max = SILENT_S
                 self._heard_s = time.monotonic()
                 self._progress.take(_WATCH.parse(message), message)
                 messages.advance()
                 return None
-            if self._has_heard and self._silent_s() < SILENT_S:
+            if until_s < silent_at_s and self._silent_s() < self._silent_s_max:
                 return None
             trouble = UnavailableError(f"the gateway at {address} sent nothing for {self._silent_s():.1f} s")
         self._drop()

@@ -9,6 +9,7 @@ from random import SystemRandom
 from flotta_cluster.backoff import backoff
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 
+from flotta._core.requests.deadlines import within_deadline_s
 from flotta._core.requests.flow_window import FlowKey
 
 PAUSE_MS = 25
@@ -46,7 +47,7 @@ class Attempts:
     on_late_reply: Callable[[bytes], object] | None = None  # as in `Rpc`
 
     def __init__(self, timeout_ms: float, clock: Clock = SYSTEM_CLOCK) -> None:
-        self.timeout_s = timeout_ms / 1000
+        self.timeout_s = within_deadline_s(timeout_ms / 1000)
         self.deadline_s = time.monotonic() + self.timeout_s
         self._clock = clock
         self.in_doubt = False

@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flotta_cluster.errors import duplicate_index
 from flotta_proto.flotta import kv_pb2
@@ -47,6 +47,25 @@ _PROVE_NOTHING = (
     *(errors.PreconditionFailedError, errors.PayloadTooLargeError),
 )
 """Errors that say nothing about an earlier attempt: permissions and table options may have changed since."""
+
+
+class RetryPolicy(NamedTuple):
+    """The properties of a message that decide whether it is sent again."""
+
+    writes: Sequence[Request] = ()  # the puts and deletes in it
+    changes: bool = False  # it changes something besides their keys, so a lost answer leaves the outcome in doubt
+    is_idempotent: bool = True  # it may then be sent again, if its writes may
+    outlasts_overload: bool = False  # it is sent again after a refusal for overload
+    fields_in_doubt: bytes = b""  # serialised fields that are added to it after an attempt in doubt
+
+    def is_safe(self) -> bool:
+        """Whether sending the message twice does no harm."""
+        return self.is_idempotent and all(map(is_safe_to_retry, self.writes))
+
+
+READ = RetryPolicy()
+METADATA_READ = RetryPolicy(outlasts_overload=True)  # of tables and indexes
+METADATA_CHANGE = RetryPolicy(changes=True, outlasts_overload=True)
 
 
 def is_safe_to_retry(request: Request) -> bool:

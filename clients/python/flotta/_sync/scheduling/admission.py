@@ -22,3 +22,6 @@ class Admission:
 
     def leave(self, place: object, reply: Any) -> None:
         """No request has a place."""
+
+    def vacate(self, place: object) -> None:
+        """No request has a place."""

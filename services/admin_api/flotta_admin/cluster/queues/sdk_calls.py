@@ -11,6 +11,7 @@ from flotta._async.connections import AsyncConnections
 from flotta._async.gateways import AsyncGateways
 from flotta._async.queues.queue_stats import read_queue_time_ms
 from flotta._core.requests.attempts import Attempts
+from flotta._core.requests.retries import READ, RetryPolicy
 from flotta.errors import FlottaError
 from flotta.transport.methods import Method
 from flotta_cluster.errors import InvalidArgument
@@ -64,12 +65,12 @@ class _Gateways(AsyncGateways):
         super().__init__([""], None)
         self._client = client
         self._caller_token = token
-        self.rest = _never_retry
+        self.backoff = _never_retry
 
-    async def exchange(self, method: Method, message: Any, *_: Any, changes: bool = False, **__: Any) -> Any:
-        if changes:
+    async def exchange(self, method: Method, message: Any, *_: Any, retry: RetryPolicy = READ, **__: Any) -> Any:
+        if retry.changes:
             message.ctx.CopyFrom(new_request_id())
-        return await self._client.send(self._caller_token, method, message, is_write=changes)
+        return await self._client.send(self._caller_token, method, message, is_write=retry.changes)
 
 
 async def _never_retry(attempts: Attempts) -> bool:

@@ -54,6 +54,10 @@ class _ItemCall(KvCall):
     """One get, put or delete of a batch."""
 
     fails_fast = False
+    results: _Results
+
+    def held_bytes(self) -> int:
+        return self.size + self.results.bytes_per_open_item()
 
 
 class _Results:
@@ -63,7 +67,12 @@ class _Results:
         self._done = done
         self._parts = [b""] * (2 * count)  # for each result: its head, and the response
         self._left = count
+        self._held_bytes = 0
         self._room = max(0, MESSAGE_BYTES_MAX - count * _RESULT_BYTES)  # for values
+
+    def bytes_per_open_item(self) -> int:
+        """The memory of the results so far, divided among the items for which they wait."""
+        return self._held_bytes // self._left
 
     def put(self, position: int, kind: int, response: bytes) -> None:
         more = len(response) - _RESULT_BYTES
@@ -74,6 +83,7 @@ class _Results:
                 self._room -= more
         self._parts[2 * position] = nested_head(1, kind, len(response))
         self._parts[2 * position + 1] = response
+        self._held_bytes += _RESULT_BYTES + len(response)  # the item's call stays too
         self._left -= 1
         if not self._left:
             self._done(b"".join(self._parts))
@@ -89,6 +99,7 @@ def get_all_calls(
     for position, item in enumerate(items):
         call = _ItemCall(GET, item.get, deadline_ms, partial(results.put, position, GET))
         call.table = checked(item.table)
+        call.results = results
         calls.append(call)
     return calls
 
@@ -122,7 +133,9 @@ class Batch:
             if name is None:
                 raise InvalidArgument(f"items[{position}] names no request; set get, put or delete")
             kind = _KINDS[name]
-            self.calls.append(_ItemCall(kind, getattr(item, name), deadline_ms, partial(self._put, position, kind)))
+            call = _ItemCall(kind, getattr(item, name), deadline_ms, partial(self._put, position, kind))
+            call.results = self._results
+            self.calls.append(call)
         self._next: dict[int, int] = {}  # position of an item → position of the item that waits for it
         # Items that have waited: submit them, or refuse them with this failure.
         self._ready: list[tuple[KvCall, Failure | None]] = []
