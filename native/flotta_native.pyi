@@ -204,13 +204,62 @@ class ScanTally:
     def add(self, seeks: int, steps: int) -> None: ...
     def totals(self) -> tuple[int, int]: ...
 
+class Refused(Exception):
+    """A request is invalid. `args` are the name of the broken rule, the field, its size and the limit."""
+
+@final
+class RequestRules:
+    """The checks and replies that the router and the lanes use, for the requests that Python handles. A check raises
+    Refused. Messages must be serialised by protobuf, without unknown fields."""
+
+    @staticmethod
+    def node_request(kind: int, message: bytes, value_bytes_max: int) -> bytes:
+        """Check a client's get, put or delete. Returns an `OperationFrame` with its request for a storage node, which
+        lacks the value and the trace."""
+    @staticmethod
+    def response(kind: int, key: bytes, reply: bytes, shard_count: int) -> bytes:
+        """The response to a get, a put, a delete or a transaction that was done, or found no such key."""
+    @staticmethod
+    def check_context(context: bytes, scan_options: bytes) -> None:
+        """Check a `RequestContext`, and the `ReadOptions` of a scan."""
+    @staticmethod
+    def check_txn(txn: bytes, value_bytes_max: int, is_part: bool) -> tuple[bytes, bool, bool, bool, bool]:
+        """Returns its first key, and whether it writes, makes rows, has extended puts, and restores rows."""
+    @staticmethod
+    def check_key(key: bytes) -> None: ...
+    @staticmethod
+    def check_request_id(request_id: str) -> None: ...
+    @staticmethod
+    def check_write(is_delete: bool, options: tuple[int, int, bool], value_bytes: int, limit: int) -> None:
+        """`options`: the `ttl_ms`, `if_version_equals` and `if_not_exists` of an `Operation`."""
+    @staticmethod
+    def node_conditions(is_delete: bool, version: int | None, if_not_exists: bool) -> tuple[int, bool]:
+        """The `if_version_equals` and `if_not_exists` of an `Operation` for those of a client."""
+    @staticmethod
+    def check_read(consistency: int, mode: int) -> None: ...
+    @staticmethod
+    def demand(consistency: int, mode: int, staleness_ms_max: int, session_revision: int) -> tuple[int, int, int, bool]:
+        """The `ReadGuarantee` of a read, the revision and staleness that count, and whether a follower may serve it."""
+    @staticmethod
+    def meets_demand(demand: tuple[int, int, int], revision: int, staleness_ms: int | None) -> bool:
+        """Whether a state can answer without a read barrier. `staleness_ms`: since its newest barrier began."""
+    @staticmethod
+    def is_visible(row: bytes, group_ms: int, wall_ms: int) -> bool | None:
+        """None: the stored row has expired by `wall_ms`, but not by group time. ValueError for an unknown format."""
+    @staticmethod
+    def get_reply(call: int, head_only: bool, shard_id: str, row: bytes | None, revision: int, guarantee: int) -> bytes:
+        """A `ReplyFrame` with the reply to a get that found this stored row, or none."""
+    @staticmethod
+    def is_certain_put(operation: bytes, strict_indexes: Sequence[IndexEncoder]) -> bool:
+        """Whether it is a put with an epoch that neither a stored row nor one of these indexes can refuse."""
+
 @final
 class NodeScan:
     """A valid request for one chunk of a scan."""
 
     @staticmethod
-    def of(operation: bytes) -> NodeScan | None:
-        """None if the `flotta.storage.v1.Operation` is malformed, or has invalid shards or an invalid `scan`."""
+    def of(operation: bytes) -> NodeScan:
+        """Raises Refused if the `flotta.storage.v1.Operation` has invalid shards or an invalid `scan`."""
     @property
     def shards(self) -> list[tuple[str, int]]:
         """Each with its epoch."""

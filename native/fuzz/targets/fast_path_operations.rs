@@ -94,7 +94,7 @@ fn check_gets(frame: &[u8]) {
     let barriers: Vec<_> = bytes_of(frame, 2).map(|sent| (number_in(sent, 1), number_in(sent, 2))).collect();
     assert_eq!(run.barriers, barriers);
     for operation in run.scans.iter().map(|scan| scan.operation) {
-        let Some(scan) = NodeScan::read(operation) else { continue };
+        let Ok(scan) = NodeScan::read(operation) else { continue };
         assert_eq!(
             (scan.shards[0].0.as_bytes(), scan.call),
             (bytes_in(operation, 3), number_in(operation, 1))

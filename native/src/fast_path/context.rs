@@ -1,9 +1,8 @@
 //! The context of a request: the caller, the request id, and the trace (`kvdb.gateway.RequestContext`).
-//!
-//! Invariant: a context that `flotta_cluster/requests/request_checks.py` refuses is `None`, and Python reports the error.
 
+use super::fields::read;
+use super::refusal::{Checked, Rule};
 use crate::limits::{NAME_BYTES_MAX, REQUEST_ID_BYTES_MAX, STATE_CHARS_MAX};
-use crate::proto::{once, Fields};
 use crate::schema::request_context;
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -28,29 +27,32 @@ pub struct Trace<'a> {
 }
 
 impl<'a> Context<'a> {
+    /// `None`: it is invalid, or has a trace that Python must shorten.
     pub fn read(message: &'a [u8]) -> Option<Context<'a>> {
-        let mut context = Context::default();
-        let mut seen = 0;
-        for field in Fields(message) {
-            let (number, value) = field?;
-            once(&mut seen, number)?;
-            let (found, bytes_max) = match number {
-                request_context::REQUEST_ID => (&mut context.request_id, REQUEST_ID_BYTES_MAX),
-                request_context::TENANT_ID => (&mut context.caller.tenant, NAME_BYTES_MAX),
-                request_context::PRINCIPAL => (&mut context.caller.principal, NAME_BYTES_MAX),
-                request_context::TRACEPARENT => (&mut context.trace.parent, usize::MAX),
-                request_context::TRACESTATE => (&mut context.trace.state, usize::MAX),
-                _ => return None,
-            };
-            // Protobuf refuses text that is not UTF-8.
-            *found = std::str::from_utf8(value.bytes()?).ok().filter(|text| text.len() <= bytes_max)?;
-        }
-        if !is_sampled(context.trace.parent) {
-            context.trace = Trace::default(); // no span is made for it
-        }
-        // Python shortens a longer trace state.
-        (context.trace.state.len() <= STATE_CHARS_MAX).then_some(context)
+        Context::checked(message).ok().filter(|context| context.trace.fits())
     }
+
+    pub fn checked(message: &'a [u8]) -> Checked<Context<'a>> {
+        let numbers = [
+            request_context::REQUEST_ID,
+            request_context::TENANT_ID,
+            request_context::PRINCIPAL,
+            request_context::TRACEPARENT,
+            request_context::TRACESTATE,
+        ];
+        let [request_id, tenant, principal, parent, state] = read(message, numbers)?;
+        let request_id = request_id.text()?;
+        let caller = Caller { tenant: tenant.text()?, principal: principal.text()? };
+        let trace = Trace { parent: parent.text()?, state: state.text()? };
+        check_request_id(request_id.as_bytes())?;
+        Rule::TooLong.at_most("tenant_id", caller.tenant.len(), NAME_BYTES_MAX)?;
+        Rule::TooLong.at_most("principal", caller.principal.len(), NAME_BYTES_MAX)?;
+        Ok(Context { request_id, caller, trace: if trace.is_sampled() { trace } else { Trace::default() } })
+    }
+}
+
+pub fn check_request_id(request_id: &[u8]) -> Checked {
+    Rule::TooLong.at_most("request_id", request_id.len(), REQUEST_ID_BYTES_MAX)
 }
 
 impl Caller<'_> {
@@ -59,20 +61,16 @@ impl Caller<'_> {
     }
 }
 
-/// Whether a `traceparent` is well-formed and asks for a span, as in `flotta_cluster/trace_context.py`.
-fn is_sampled(parent: &str) -> bool {
-    let Some((known, more)) = parent.as_bytes().split_at_checked(55) else { return false };
-    let parts: Vec<&[u8]> = known.split(|byte| *byte == b'-').collect();
-    let [version, trace_id, span_id, flags] = parts[..] else { return false };
-    let is_hex = |text: &[u8], digits: usize| {
-        text.len() == digits && text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-    };
-    let is_id = |text: &[u8], digits: usize| is_hex(text, digits) && text.iter().any(|byte| *byte != b'0');
-    // Later versions may add fields.
-    let fits = more.is_empty() || (version != b"00" && more[0] == b'-' && !more.contains(&b'\n'));
-    let is_odd = matches!(flags.last(), Some(b'1' | b'3' | b'5' | b'7' | b'9' | b'b' | b'd' | b'f'));
-    let is_well_formed = is_hex(version, 2) && version != b"ff" && is_hex(flags, 2) && fits;
-    is_well_formed && is_id(trace_id, 32) && is_id(span_id, 16) && is_odd
+impl Trace<'_> {
+    /// Looks only at the last digit of the flags. The process that makes a span ignores a malformed `traceparent`.
+    fn is_sampled(&self) -> bool {
+        self.parent.as_bytes().get(54).is_some_and(|digit| b"13579bdf".contains(digit))
+    }
+
+    /// Whether it can be forwarded as it is.
+    pub fn fits(&self) -> bool {
+        self.parent.len().max(self.state.len()) <= STATE_CHARS_MAX
+    }
 }
 
 #[cfg(test)]
@@ -98,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn oversized_or_invalid_text_falls_back_to_python() {
+    fn router_takes_no_oversized_or_invalid_text() {
         let long = [b'x'; 257];
         let traced = (4, SAMPLED.as_bytes());
         let others: [&[(u64, &[u8])]; 7] = [
@@ -117,22 +115,10 @@ mod tests {
 
     #[test]
     fn only_a_sampled_trace_makes_spans() {
-        assert!(is_sampled(SAMPLED) && is_sampled(&SAMPLED.replace("00-0", "01-0")));
-        assert!(is_sampled(&(SAMPLED.replace("00-0", "cc-0") + "-more")));
-        let others = [
-            "".to_owned(),
-            SAMPLED[..54].to_owned(),
-            SAMPLED.replace("-01", "-00"),
-            SAMPLED.replace("-01", "-0g"),
-            SAMPLED.replace("00-0", "ff-0"),
-            SAMPLED.to_owned() + "-more",
-            SAMPLED.replace("00-0", "01-0") + "more",
-            SAMPLED.to_uppercase(),
-            format!("00-{:032}-b7ad6b7169203331-01", 0),
-            format!("00-0af7651916cd43dd8448eb211c80319c-{:016}-01", 0),
-        ];
-        for parent in others {
-            assert!(!is_sampled(&parent), "{parent}");
+        let is_sampled = |parent: &str| Trace { parent, state: "" }.is_sampled();
+        assert!(is_sampled(SAMPLED) && is_sampled(&(SAMPLED.replace("00-0", "cc-0") + "-more")));
+        for parent in ["", &SAMPLED[..54], &SAMPLED.replace("-01", "-00"), &SAMPLED.replace("-01", "-0g")] {
+            assert!(!is_sampled(parent), "{parent}");
         }
     }
 }

@@ -1,9 +1,8 @@
 //! Sorts the plain reads of a frame, and encodes the replies to its gets from their rows.
-//!
-//! `reads/turn_reads.py` defines these replies, and makes them in more steps and with more copies of a value.
 
 use super::demand::Demand;
 use super::gets::{put_barrier, PlainRead};
+use super::request::check_key;
 use crate::kv::stored::{data_key, Head, ROW_HEAD};
 use crate::proto::{put_bytes, put_head, put_number, Fields, Value};
 use crate::schema::{code, operation_frame, read_barrier, reply, reply_frame};
@@ -13,9 +12,29 @@ const GETS_MAX: usize = 32;
 /// A frame takes another reply only if its bytes and the next value are no more than this together.
 const FRAME_BYTES: usize = 1 << 20;
 
-struct Get {
-    call: u64,
-    head_only: bool,
+pub struct Get {
+    pub call: u64,
+    pub head_only: bool,
+}
+
+/// What a read finds under its key.
+pub enum Found<'a> {
+    Row(Head, &'a [u8]),
+    Absent,
+    /// The row has expired by the clocks, so the group time must be moved past its expiry first.
+    Overdue,
+}
+
+impl<'a> Found<'a> {
+    /// The group time alone decides what is absent. `None`: the row has an unknown format.
+    pub fn of(row: Option<&'a [u8]>, group_ms: u64, wall_ms: u64) -> Option<Found<'a>> {
+        let Some(row) = row else { return Some(Found::Absent) };
+        Some(match Head::of(row)? {
+            head if head.is_expired(group_ms) => Found::Absent,
+            head if head.is_expired(wall_ms) => Found::Overdue,
+            head => Found::Row(head, &row[ROW_HEAD..]),
+        })
+    }
 }
 
 /// Gets of one shard with the same epoch and demand.
@@ -92,7 +111,7 @@ impl<'a> GetRun<'a> {
             self.scans.push(Scan { operation, demand });
             return Some(());
         }
-        if epoch == 0 || read.key.is_empty() {
+        if epoch == 0 || check_key(read.key).is_err() {
             return None;
         }
         let shard_id = std::str::from_utf8(read.shard_id).ok()?;
@@ -143,8 +162,7 @@ fn read_barrier(message: &[u8]) -> Option<(u64, u64)> {
 
 impl Part<'_> {
     /// Make the replies. `rows`: the rows of `keys`, in order. `group_ms`: the group time. `wall_ms`: the time
-    /// of the clocks, if it is known. `None`: a row has an unknown format, or may have expired although the group time
-    /// has not reached its end.
+    /// of the clocks, if it is known. `None`: a row has an unknown format, or may be overdue.
     pub fn replies<'a>(
         &self,
         rows: &[Option<&'a [u8]>],
@@ -154,23 +172,18 @@ impl Part<'_> {
     ) -> Option<Vec<Replies<'a>>> {
         let mut frames = vec![Replies::default()];
         for (get, row) in self.gets.iter().zip(rows) {
-            let found = match row {
-                Some(row) => Some((Head::of(row)?, &row[ROW_HEAD..])),
-                None => None,
+            let found = Found::of(*row, group_ms, wall_ms.unwrap_or(u64::MAX))?;
+            let value_bytes = match found {
+                Found::Row(_, value) => value.len(),
+                Found::Absent => 0,
+                Found::Overdue => return None,
             };
-            let found = found.filter(|(head, _)| !head.is_expired(group_ms));
-            if found.is_some_and(|(head, _)| {
-                head.expire_ms != 0 && wall_ms.is_none_or(|now_ms| head.is_expired(now_ms))
-            }) {
-                return None;
-            }
-            let value_bytes = found.map_or(0, |(_, value)| value.len());
             if frames.last().is_some_and(|last| last.bytes() > 0 && last.bytes() + value_bytes > FRAME_BYTES)
             {
                 frames.push(Replies::default());
             }
             if let Some(last) = frames.last_mut() {
-                last.add(get, self, found, revision);
+                last.add(get, self.shard_id, self.demand.guarantee, found, revision);
             }
         }
         Some(frames)
@@ -178,13 +191,13 @@ impl Part<'_> {
 }
 
 impl<'a> Replies<'a> {
-    fn add(&mut self, get: &Get, part: &Part, found: Option<(Head, &'a [u8])>, revision: u64) {
+    pub fn add(&mut self, get: &Get, shard_id: &str, guarantee: u64, found: Found<'a>, revision: u64) {
         let mut before = Vec::with_capacity(24);
         let mut after = Vec::with_capacity(90);
         let mut value: &[u8] = &[];
         put_number(&mut before, reply::CALL, get.call);
         match found {
-            Some((head, stored)) => {
+            Found::Row(head, stored) => {
                 put_number(&mut before, reply::CODE, code::OK);
                 if !get.head_only && !stored.is_empty() {
                     value = stored;
@@ -195,15 +208,15 @@ impl<'a> Replies<'a> {
                 put_number(&mut after, reply::UPDATE_TIME_MS, head.update_ms);
                 put_number(&mut after, reply::EXPIRE_TIME_MS, head.expire_ms);
             }
-            None => {
+            Found::Absent | Found::Overdue => {
                 self.absent += 1;
                 put_number(&mut before, reply::CODE, code::NOT_FOUND);
                 put_bytes(&mut before, reply::MESSAGE, b"key does not exist");
             }
         }
-        put_bytes(&mut after, reply::SHARD_ID, part.shard_id.as_bytes());
+        put_bytes(&mut after, reply::SHARD_ID, shard_id.as_bytes());
         put_number(&mut after, reply::REVISION, revision);
-        put_number(&mut after, reply::GUARANTEE, part.demand.guarantee);
+        put_number(&mut after, reply::GUARANTEE, guarantee);
         put_head(&mut self.around, reply_frame::REPLIES, before.len() + value.len() + after.len());
         self.around.extend_from_slice(&before);
         if !value.is_empty() {

@@ -87,7 +87,9 @@ impl<'a> PlainRead<'a> {
                 (operation::HEAD_ONLY, Value::Number(flag)) => read.head_only = flag != 0,
                 (operation::CONSISTENCY, Value::Number(number)) => asked.consistency = number,
                 (operation::READ_MODE, Value::Number(number)) => asked.mode = number,
-                (operation::MAX_STALENESS_MS, Value::Number(number)) => asked.staleness_ms_max = number,
+                (operation::MAX_STALENESS_MS, Value::Number(ms)) => {
+                    asked.staleness_ms_max = u32::try_from(ms).ok()?.into()
+                }
                 (operation::SESSION_REVISION, Value::Number(number)) => asked.session_revision = number,
                 (operation::SCAN, Value::Bytes(_)) => read.is_scan = true,
                 (operation::TRACEPARENT, Value::Bytes(_)) => read.is_traced = true,
@@ -97,11 +99,10 @@ impl<'a> PlainRead<'a> {
                 _ => return None,
             }
         }
-        read.demand = Demand::of(&asked)?;
+        asked.check().ok()?;
+        read.demand = Demand::of(&asked);
         let expected = if read.is_scan { kind::SCAN } else { kind::GET };
-        // Python refuses a scan of several shards with a revision, whatever it demands.
-        let has_unused_revision = asked.session_revision != read.demand.session_revision;
-        (kind == expected && !read.shard_id.is_empty() && !has_unused_revision).then_some(read)
+        (kind == expected && !read.shard_id.is_empty()).then_some(read)
     }
 }
 
@@ -146,7 +147,7 @@ pub mod tests {
             Some(&b"s"[..])
         );
         assert_eq!(shard_of(&[get(&[(2, kind::SCAN)]), b"\xf2\x01\x00".to_vec()].concat()), Some(&b"s"[..]));
-        for other in [(2, 2), (2, kind::SCAN), (10, 2), (10, 3), (11, 3), (12, 1 << 32), (14, 9), (99, 1)] {
+        for other in [(2, 2), (2, kind::SCAN), (10, 2), (10, 3), (11, 3), (12, 1 << 32), (99, 1)] {
             assert_eq!(shard_of(&get(&[other])), None, "{other:?}");
         }
         assert_eq!(shard_of(b"\x10\x01"), None, "no shard");

@@ -48,8 +48,8 @@ impl Lane {
     pub fn takes_queries(&self) -> bool {
         self.takes_extended_puts
     }
+}
 
-    pub fn fits_strict_indexes(&self, key: &[u8], value: &[u8]) -> bool {
-        self.strict_indexes.iter().all(|index| index.fits(key, value))
-    }
+pub fn fits_indexes(strict_indexes: &[Arc<CurrentEncoder>], key: &[u8], value: &[u8]) -> bool {
+    strict_indexes.iter().all(|index| index.fits(key, value))
 }

@@ -164,7 +164,6 @@ impl Lanes {
         });
         let payload = put.entry(lane.stamp_ms + age_ms);
         let put_txn = put.put_txn(lane);
-        let is_plain_put = || put.is_unconditional_put() && lane.fits_strict_indexes(put.key, put.value);
         Some(FastPathWrite {
             group: lane.group,
             ticket: Ticket::new(&self.in_work, payload.len()),
@@ -173,7 +172,7 @@ impl Lanes {
             operation: raw(),
             put_txn,
             is_certain: !lane.has_unique_index
-                && (put_txn.is_some() || is_plain_put())
+                && (put_txn.is_some() || put.is_certain_put(&lane.strict_indexes))
                 && put.may_be_new(lane.ids_until_ms),
         })
     }
@@ -306,7 +305,7 @@ mod tests {
         assert_eq!(certain(&mut lanes, b"flotta:5002:y"), Some(false), "a merge may have brought it");
         assert_eq!(certain(&mut lanes, b"flotta:5003:y"), Some(true));
         assert_eq!(certain(&mut lanes, b"of no time"), Some(true));
-        let long = [&b"flotta:5003:"[..], &[b'y'; 60]].concat();
+        let long = [&b"flotta:5003:"[..], &[b'y'; 245]].concat();
         for other in [&b"flotta:5003:\xff"[..], &long] {
             assert_eq!(certain(&mut lanes, other), None);
         }

@@ -1,8 +1,9 @@
-//! The fast path: gets, writes, scans and transactions, served with little or no Python. Python defines their
-//! behaviour, and handles every unusual case. The I/O is in `rpc::router_driver` and `link::lanes`.
+//! The fast path: gets, writes, scans and transactions, served with little or no Python. Python handles
+//! refusals, waits and retries, with these modules' checks and replies (`py::checks`).
+//! The I/O is in `rpc::router_driver` and `link::lanes`.
 //!
 //! At a gateway, `router` handles a call from its arrival to its response:
-//! - `request` parses it, with `context`, `options`, `txn_checks` and `canonical`. `scan_call` does that for scans,
+//! - `request` parses it, with `context`, `options`, `txn_checks` and `fields`. `scan_call` does that for scans,
 //!   with `scan_request`. A `page` and its `page_token` also serve Python's scanner; `routed_page` is the router's.
 //! - `permissions`, `quota` and `rates` admit it. `counts` and `callers` record its metrics.
 //! - `routes` finds its shards, and `links` batches the requests for each node.
@@ -24,7 +25,6 @@
 
 pub mod answers;
 pub mod callers;
-pub mod canonical;
 pub mod commit_attempt;
 pub mod commit_part;
 pub mod commit_queries;
@@ -33,6 +33,7 @@ pub mod context;
 pub mod counts;
 pub mod delivery;
 pub mod demand;
+pub mod fields;
 pub mod get_run;
 pub mod gets;
 pub mod host;
@@ -53,6 +54,7 @@ pub mod quota;
 pub mod rates;
 pub mod recent_ids;
 pub mod recent_locks;
+pub mod refusal;
 pub mod reply;
 pub mod request;
 pub mod routed_page;

@@ -1,54 +1,46 @@
 //! Reads the options of a client's read or write, and writes them for a storage node.
-//!
-//! Invariant: options that `flotta_cluster/requests/request_checks.py` refuses are `None`, and Python reports the error.
-//! Only a missing request id is left to `request.rs`.
 
+use super::demand::{Demand, DemandFields};
+use super::fields::read;
+use super::refusal::{Checked, Rule};
 use crate::limits::TTL_MS_MAX;
-use crate::proto::{once, Fields};
-use crate::schema::{consistency, durability, operation, read_mode, read_options, write_options};
+use crate::schema::{durability, operation, read_mode, read_options, write_options};
 
 /// The states that a read may see. The default is STRONG: a state with all acknowledged writes.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct ReadOptions {
-    consistency: u64,
-    mode: u64,
-    staleness_ms_max: u64,
-    /// The revision of the client's session, which the state must have.
-    revision: u64,
-    /// The number of shards of the table when the session got that revision. 0: unknown.
+    asked: DemandFields,
+    /// The number of shards of the table when the session got its revision. 0: unknown.
     shard_count: u64,
 }
 
 impl ReadOptions {
     pub fn read(message: &[u8]) -> Option<ReadOptions> {
-        let mut options = ReadOptions::default();
-        let mut seen = 0;
-        for field in Fields(message) {
-            let (number, value) = field?;
-            once(&mut seen, number)?;
-            let (found, most) = match number {
-                read_options::CONSISTENCY => (&mut options.consistency, consistency::EVENTUAL),
-                read_options::READ_MODE => (&mut options.mode, read_mode::LOW_LATENCY),
-                read_options::MAX_STALENESS_MS => (&mut options.staleness_ms_max, u64::from(u32::MAX)),
-                read_options::SESSION_REVISION => (&mut options.revision, u64::MAX),
-                read_options::SESSION_SHARD_COUNT => (&mut options.shard_count, u64::from(u32::MAX)),
-                _ => return None,
-            };
-            *found = value.number().filter(|number| *number <= most)?;
-        }
-        if options.revision != 0 && options.mode != read_mode::READ_YOUR_WRITES {
-            return None;
-        }
-        Some(if options.is_strong() { ReadOptions::default() } else { options })
+        ReadOptions::checked(message, false).ok()
     }
 
-    /// Whether the read is a STRONG one, as `demand` in `requests/guarantees.py` decides.
-    fn is_strong(&self) -> bool {
-        match (self.consistency, self.mode) {
-            (consistency::STRONG, _) => true,
-            (_, read_mode::READ_YOUR_WRITES) => self.revision == 0,
-            (consistency, _) => consistency != consistency::EVENTUAL,
+    pub fn checked(message: &[u8], is_scan: bool) -> Checked<ReadOptions> {
+        let numbers = [
+            read_options::CONSISTENCY,
+            read_options::READ_MODE,
+            read_options::MAX_STALENESS_MS,
+            read_options::SESSION_REVISION,
+            read_options::SESSION_SHARD_COUNT,
+        ];
+        let [consistency, mode, staleness_ms, revision, shard_count] = read(message, numbers)?;
+        let asked = DemandFields {
+            consistency: consistency.number()?,
+            mode: mode.number()?,
+            session_revision: revision.number()?,
+            staleness_ms_max: staleness_ms.narrow(u32::MAX)?,
+        };
+        let options = ReadOptions { asked, shard_count: shard_count.narrow(u32::MAX)? };
+        asked.check()?;
+        if asked.session_revision != 0 {
+            Rule::RevisionInScan.require("session_revision", !is_scan)?;
+            Rule::UnusedRevision.require("session_revision", asked.mode == read_mode::READ_YOUR_WRITES)?;
         }
+        Ok(if Demand::of(&asked).is_strong() { ReadOptions::default() } else { options })
     }
 
     /// The options for a key in a table with this many shards. If the number has changed, the revision of the session
@@ -60,22 +52,21 @@ impl ReadOptions {
         ReadOptions::default()
     }
 
-    /// Whether a follower may serve the read.
     pub fn any_replica(&self) -> bool {
-        self.consistency == consistency::EVENTUAL
+        self.asked.any_replica()
     }
 
     pub fn prefers_low_latency(&self) -> bool {
-        self.mode == read_mode::LOW_LATENCY
+        self.asked.mode == read_mode::LOW_LATENCY
     }
 
     /// The fields for a `flotta.storage.v1.Operation`.
     pub fn fields(&self) -> [(u64, u64); 4] {
         [
-            (operation::CONSISTENCY, self.consistency),
-            (operation::READ_MODE, self.mode),
-            (operation::MAX_STALENESS_MS, self.staleness_ms_max),
-            (operation::SESSION_REVISION, self.revision),
+            (operation::CONSISTENCY, self.asked.consistency),
+            (operation::READ_MODE, self.asked.mode),
+            (operation::MAX_STALENESS_MS, self.asked.staleness_ms_max),
+            (operation::SESSION_REVISION, self.asked.session_revision),
         ]
     }
 }
@@ -83,45 +74,53 @@ impl ReadOptions {
 /// The conditions of a write, and how long its row lives.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct WriteOptions {
-    /// A write without a request id is refused.
-    pub needs_id: bool,
-    ttl_ms: u64,
+    pub ttl_ms: u64,
     /// As a storage node takes it: 0 is no condition.
-    if_version_equals: u64,
-    if_not_exists: bool,
+    pub if_version_equals: u64,
+    pub if_not_exists: bool,
 }
 
 impl WriteOptions {
-    pub fn read(message: &[u8], is_delete: bool) -> Option<WriteOptions> {
-        let mut options = WriteOptions::default();
-        let mut expects_no_row = false;
-        let mut seen = 0;
-        for field in Fields(message) {
-            let (number, value) = field?;
-            once(&mut seen, number)?;
-            let value = value.number()?;
-            match number {
-                write_options::DURABILITY if value <= durability::WAL_ASYNC => {}
-                write_options::REQUIRE_IDEMPOTENCY => options.needs_id = value != 0,
-                write_options::TTL_MS if value <= TTL_MS_MAX => options.ttl_ms = value,
-                write_options::IF_VERSION_EQUALS if value == 0 => expects_no_row = true,
-                write_options::IF_VERSION_EQUALS => options.if_version_equals = value,
-                write_options::IF_NOT_EXISTS => options.if_not_exists = value != 0,
-                _ => return None,
-            }
+    pub fn read(message: &[u8], is_delete: bool, has_request_id: bool) -> Checked<WriteOptions> {
+        let numbers = [
+            write_options::DURABILITY,
+            write_options::REQUIRE_IDEMPOTENCY,
+            write_options::TTL_MS,
+            write_options::IF_VERSION_EQUALS,
+            write_options::IF_NOT_EXISTS,
+        ];
+        let [durability, needs_id, ttl_ms, version, if_not_exists] = read(message, numbers)?;
+        Rule::UnknownValue.at_most("durability", durability.number()?, durability::WAL_ASYNC)?;
+        Rule::NeedsRequestId.require("request_id", !needs_id.flag()? || has_request_id)?;
+        let version = version.is_present().then_some(version.number()?);
+        Ok(WriteOptions::of_client(is_delete, ttl_ms.number()?, version, if_not_exists.flag()?))
+    }
+
+    /// For a client, version 0 is that of an absent key. A storage node gets an equivalent condition.
+    pub fn of_client(
+        is_delete: bool,
+        ttl_ms: u64,
+        version: Option<u64>,
+        if_not_exists: bool,
+    ) -> WriteOptions {
+        let options = WriteOptions { ttl_ms, if_version_equals: version.unwrap_or(0), if_not_exists };
+        match version {
+            Some(0) if is_delete => WriteOptions { if_version_equals: u64::MAX, ..options },
+            Some(0) => WriteOptions { if_not_exists: true, ..options },
+            _ => options,
         }
-        let is_refused = if is_delete {
-            options.if_not_exists || options.ttl_ms != 0
-        } else {
-            options.if_not_exists && options.if_version_equals != 0
-        };
-        // As in `node_requests.py`. Python makes the response if the key exists.
-        if expects_no_row && is_delete {
-            options.if_version_equals = u64::MAX;
-        } else if expects_no_row {
-            options.if_not_exists = true;
+    }
+
+    /// Check a put or a delete with these options.
+    pub fn check(&self, is_delete: bool, value_bytes: usize, value_bytes_max: usize) -> Checked {
+        if is_delete {
+            Rule::NotForDelete.require("if_not_exists", !self.if_not_exists)?;
+            Rule::NotForDelete.require("ttl_ms", self.ttl_ms == 0)?;
+            return Rule::NotForDelete.require("value", value_bytes == 0);
         }
-        (!is_refused).then_some(options)
+        Rule::ValueTooLarge.at_most("value", value_bytes, value_bytes_max)?;
+        Rule::NumberTooLarge.at_most("ttl_ms", self.ttl_ms, TTL_MS_MAX)?;
+        Rule::ExclusiveConditions.require("if_not_exists", !self.if_not_exists || self.if_version_equals == 0)
     }
 
     /// The fields for a `flotta.storage.v1.Operation`.
@@ -150,7 +149,8 @@ mod tests {
     }
 
     fn write(fields: &[(u64, u64)], is_delete: bool) -> Option<WriteOptions> {
-        WriteOptions::read(&numbers(fields), is_delete)
+        let options = WriteOptions::read(&numbers(fields), is_delete, true).ok()?;
+        options.check(is_delete, 0, 0).ok().map(|()| options)
     }
 
     #[test]
@@ -184,18 +184,21 @@ mod tests {
 
     #[test]
     fn conditions_and_ttls_are_forwarded() {
-        assert_eq!(write(&[(1, 3), (2, 1)], false).map(|options| options.needs_id), Some(true));
+        assert_eq!(write(&[(1, 3), (2, 1)], false), Some(WriteOptions::default()));
         let fields = |options: Option<WriteOptions>| options.unwrap().fields();
         assert_eq!(fields(write(&[(3, 900), (4, 7)], false)), [(20, 900), (21, 7), (22, 0)]);
         assert_eq!(fields(write(&[(3, 900), (5, 1)], false)), [(20, 900), (21, 0), (22, 1)]);
         assert_eq!(fields(write(&[(4, 7)], true)), [(20, 0), (21, 7), (22, 0)]);
         let version_zero = b"\x20\x00";
-        assert_eq!(fields(WriteOptions::read(version_zero, false)), [(20, 0), (21, 0), (22, 1)]);
-        assert_eq!(fields(WriteOptions::read(version_zero, true)), [(20, 0), (21, u64::MAX), (22, 0)]);
+        assert_eq!(fields(WriteOptions::read(version_zero, false, true).ok()), [(20, 0), (21, 0), (22, 1)]);
+        assert_eq!(
+            fields(WriteOptions::read(version_zero, true, true).ok()),
+            [(20, 0), (21, u64::MAX), (22, 0)]
+        );
     }
 
     #[test]
-    fn invalid_input_falls_back_to_python() {
+    fn invalid_options_are_refused() {
         for fields in [&[(1, 3)][..], &[(2, 3)], &[(3, 1 << 32)], &[(100, 5)], &[(9, 1)], &[(1, 1), (1, 2)]] {
             assert_eq!(read(fields), None, "{fields:?}");
         }
@@ -206,6 +209,6 @@ mod tests {
             assert_eq!(write(fields, true), None, "{fields:?}");
         }
         assert_eq!(ReadOptions::read(b"\x0a\x01x"), None);
-        assert_eq!(WriteOptions::read(b"\x0a\x01x", false), None);
+        assert_eq!(WriteOptions::read(b"\x0a\x01x", false, true).ok(), None);
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Invariant: under those conditions, `txn_command.py` gives a `PutTxn` exactly its `response`.
 
-use super::lane::Lane;
+use super::lane::{fits_indexes, Lane};
 use crate::hash::shard_index;
 use crate::limits::{MESSAGE_BYTES_MAX, READ_BYTES_MAX};
 use crate::proto::{bytes_in, put_message, put_number, Fields, Value};
@@ -18,11 +18,11 @@ pub struct PutTxn {
 }
 
 impl PutTxn {
-    /// `simple_txn`: a message that `SimpleTxn` accepts. `None`: it does more, has a key of another shard, or an
+    /// `message`: a transaction that fits the lane. `None`: it does more, has a key of another shard, or an
     /// invalid row.
-    pub fn read(simple_txn: &[u8], lane: &Lane) -> Option<PutTxn> {
+    pub fn read(message: &[u8], lane: &Lane) -> Option<PutTxn> {
         let mut puts = 0;
-        for field in Fields(simple_txn) {
+        for field in Fields(message) {
             let (txn::SUCCESS, Value::Bytes(step)) = field? else { return None };
             let put = bytes_in(step, step::PUT);
             let key = bytes_in(put, txn_item::KEY);
@@ -31,7 +31,7 @@ impl PutTxn {
             if !is_put || !is_owned || puts == PUTS_MAX {
                 return None;
             }
-            if !lane.fits_strict_indexes(key, bytes_in(put, put_step::VALUE)) {
+            if !fits_indexes(&lane.strict_indexes, key, bytes_in(put, put_step::VALUE)) {
                 return None;
             }
             puts += 1;

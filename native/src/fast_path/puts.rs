@@ -1,20 +1,19 @@
 //! Reads the puts, deletes, simple transactions and steps of two-phase commits in the frames of gateways.
-//!
-//! Invariant: a write whose fields `admission.py`, `txn_requests.py` or `part_requests.py` refuses is `None`, or does
-//! not fit its lane.
 
-use super::lane::Lane;
+use super::context::check_request_id;
+use super::lane::{fits_indexes, Lane};
+use super::options::WriteOptions;
 use super::put_txns::PutTxn;
+use super::request::check_key;
+use super::txn_checks::{check_txn, CheckedTxn};
 use crate::kv::commit_messages::{read_finish, Decide, Part};
 use crate::kv::entry::{Write, FORMAT};
 use crate::kv::ids::attempt_ms;
+use crate::kv::index::CurrentEncoder;
 use crate::kv::txn::{has_extended_puts, txn_entry, SimpleTxn};
-use crate::limits::{KEY_BYTES_MAX, TTL_MS_MAX};
 use crate::proto::{bytes_in, bytes_of, put_bytes, put_number, Fields, Value};
 use crate::schema::{kind, operation, operation_frame, part_request};
-
-/// Python checks longer request ids.
-const SHORT_ID_BYTES_MAX: usize = 64;
+use std::sync::Arc;
 
 fn writes_in(frame: &[u8]) -> impl Iterator<Item = Put<'_>> {
     bytes_of(frame, operation_frame::OPERATIONS).filter_map(Put::read)
@@ -55,9 +54,7 @@ pub struct Put<'a> {
     pub key: &'a [u8],
     pub value: &'a [u8],
     request_id: &'a [u8],
-    ttl_ms: u64,
-    if_version_equals: u64,
-    if_not_exists: bool,
+    options: WriteOptions,
     ticket: u64,
 }
 
@@ -75,31 +72,27 @@ impl<'a> Put<'a> {
                 // The gateway watches the deadline, and a trace changes nothing.
                 (operation::DEADLINE_MS, Value::Number(_))
                 | (operation::TRACEPARENT | operation::TRACESTATE, Value::Bytes(_)) => {}
-                (operation::TTL_MS, Value::Number(ttl_ms)) if ttl_ms <= TTL_MS_MAX => put.ttl_ms = ttl_ms,
-                (operation::IF_VERSION_EQUALS, Value::Number(version)) => put.if_version_equals = version,
-                (operation::IF_NOT_EXISTS, Value::Number(flag)) => put.if_not_exists = flag != 0,
+                (operation::TTL_MS, Value::Number(ttl_ms)) => put.options.ttl_ms = ttl_ms,
+                (operation::IF_VERSION_EQUALS, Value::Number(version)) => {
+                    put.options.if_version_equals = version
+                }
+                (operation::IF_NOT_EXISTS, Value::Number(flag)) => put.options.if_not_exists = flag != 0,
                 (operation::REQUEST_ID, Value::Bytes(request_id)) => put.request_id = request_id,
                 (operation::TICKET, Value::Number(ticket)) => put.ticket = ticket,
                 _ => return None,
             }
         }
-        let is_valid = match put.kind {
-            kind::PUT => !put.if_not_exists || put.if_version_equals == 0,
-            kind::DELETE => !put.if_not_exists && put.ttl_ms == 0 && put.value.is_empty(),
-            kind => {
-                matches!(kind, kind::TXN | kind::PREPARE | kind::DECIDE | kind::DECIDE_QUERIED | kind::FINISH)
-            }
-        };
-        let is_routed =
-            put.epoch != 0 && (put.kind == kind::FINISH || (1..=KEY_BYTES_MAX).contains(&put.key.len()));
-        let id_fits =
-            put.request_id.len() <= SHORT_ID_BYTES_MAX && std::str::from_utf8(put.request_id).is_ok();
-        (is_valid && is_routed && id_fits).then_some(put)
+        let is_step = matches!(put.kind, kind::PREPARE | kind::DECIDE | kind::DECIDE_QUERIED | kind::FINISH);
+        let is_write = is_step || matches!(put.kind, kind::PUT | kind::DELETE | kind::TXN);
+        let is_routed = put.epoch != 0 && (put.kind == kind::FINISH || check_key(put.key).is_ok());
+        let id_fits = check_request_id(put.request_id).is_ok() && std::str::from_utf8(put.request_id).is_ok();
+        (is_write && is_routed && id_fits).then_some(put)
     }
 
-    /// Whether the result does not depend on the stored row.
-    pub fn is_unconditional_put(&self) -> bool {
-        self.kind == kind::PUT && !self.if_not_exists && self.if_version_equals == 0
+    /// Whether neither a stored row nor one of these indexes can refuse the write.
+    pub fn is_certain_put(&self, strict_indexes: &[Arc<CurrentEncoder>]) -> bool {
+        let is_unconditional = !self.options.if_not_exists && self.options.if_version_equals == 0;
+        self.kind == kind::PUT && is_unconditional && fits_indexes(strict_indexes, self.key, self.value)
     }
 
     /// The write must fit the lane.
@@ -122,9 +115,15 @@ impl<'a> Put<'a> {
             let has_free_keys = lane.reserved_keys.is_empty() || txn.keys.iter().all(is_free);
             lane.takes_txns && knows_steps && has_free_keys && txn.longest_value() <= lane.value_bytes_max
         };
+        // The replies to a lane's writes share one frame, so none may have rows.
+        let commit_fits = |txn: CheckedTxn<'_>| {
+            let knows_steps = !txn.restores && (lane.takes_extended_puts || !txn.has_extended_puts);
+            let has_free_keys = txn.ranges == 0 && txn.keys.iter().all(is_free);
+            lane.takes_txns && knows_steps && has_free_keys && txn.writes && !txn.returns_rows
+        };
         let part_fits = |part: Part<'_>| lane.takes_parts && part.group == lane.group && txn_fits(part.txn);
         match self.kind {
-            kind::TXN => SimpleTxn::read_with_adds(self.value).is_some_and(txn_fits),
+            kind::TXN => check_txn(self.value, lane.value_bytes_max).is_ok_and(commit_fits),
             kind::PREPARE => Part::of_prepare(self.value).is_some_and(part_fits),
             kind::DECIDE => Decide::read(self.value)
                 .is_some_and(|decide| decide.queries.is_empty() && part_fits(decide.part)),
@@ -132,7 +131,7 @@ impl<'a> Put<'a> {
                 lane.takes_queries() && !decide.queries.is_empty() && part_fits(decide.part)
             }),
             kind::FINISH => lane.takes_parts && read_finish(self.value).is_some(),
-            _ => self.value.len() <= lane.value_bytes_max,
+            kind => self.options.check(kind == kind::DELETE, self.value.len(), lane.value_bytes_max).is_ok(),
         }
     }
 
@@ -150,7 +149,8 @@ impl<'a> Put<'a> {
     }
 
     pub fn entry(&self, stamp_ms: u64) -> Vec<u8> {
-        let Put { epoch, key, value, request_id, ttl_ms, if_version_equals, if_not_exists, .. } = *self;
+        let Put { epoch, key, value, request_id, .. } = *self;
+        let WriteOptions { ttl_ms, if_version_equals, if_not_exists } = self.options;
         let step =
             |name: &[u8]| [&[FORMAT][..], &stamp_ms.to_be_bytes(), &[name.len() as u8], name, value].concat();
         let is_extended = || has_extended_puts(bytes_in(value, part_request::TXN));

@@ -1,5 +1,4 @@
-//! Turns the reply to a request into the response, as `flotta_cluster/requests/replies.py` and `faces/flotta/txns.py`
-//! do. Python handles refusals and unusual replies.
+//! Turns a storage node's reply into the response, if the request was done or found no such key.
 
 use super::request::Kind;
 use crate::kv::scan::put_key_value;
@@ -23,9 +22,16 @@ pub struct Reply<'a> {
 }
 
 impl<'a> Reply<'a> {
-    /// `None`: Python has to handle the reply.
+    /// `None`: the dispatcher has to decide what follows from the reply.
     pub fn read(message: &'a [u8]) -> Option<Reply<'a>> {
+        let (reply, has_hints) = Reply::parse(message)?;
+        (!has_hints && matches!(reply.code, code::OK | code::NOT_FOUND)).then_some(reply)
+    }
+
+    /// Also returns whether the reply has fields for the dispatcher. `None`: it is malformed.
+    pub fn parse(message: &'a [u8]) -> Option<(Reply<'a>, bool)> {
         let mut reply = Reply::default();
+        let mut has_hints = false;
         for field in Fields(message) {
             let (number, value) = field?;
             match number {
@@ -41,10 +47,10 @@ impl<'a> Reply<'a> {
                 reply::GUARANTEE => reply.guarantee = value.number()?,
                 reply::TIME_MS => reply.time_ms = value.number()?,
                 reply::CALL | reply::DUPLICATE => {}
-                _ => return None,
+                _ => has_hints = true,
             }
         }
-        matches!(reply.code, code::OK | code::NOT_FOUND).then_some(reply)
+        Some((reply, has_hints))
     }
 
     pub fn is_done(&self) -> bool {

@@ -1,12 +1,15 @@
 //! Reads gets, puts, deletes, batches and transactions of clients, and writes them for a storage node.
 //!
-//! Invariant: a call that is malformed, too large or unusual is `None`. Python reports the error, or serves the call.
+//! `read` returns the calls that the router sends itself. The dispatcher gets all others, and their requests or refusals
+//! from the same functions (`py::checks`).
 
 use super::context::{Caller, Context, Trace};
+use super::fields;
 use super::options::{ReadOptions, WriteOptions};
+use super::refusal::{Checked, Rule};
 use super::txn_checks::check_txn;
 use crate::limits::KEY_BYTES_MAX;
-use crate::proto::{bytes_field_len, number_field_len, once, put_bytes, put_head, put_number, Fields};
+use crate::proto::{bytes_field_len, number_field_len, put_bytes, put_head, put_number, Fields};
 use crate::schema::{
     batch_item, batch_request, delete_request, get_all, get_request, key_request, kind, operation,
     operation_frame, put_request, rules_of, table_batch, table_get, txn_request, KindRules,
@@ -55,7 +58,7 @@ impl Kind {
         }
     }
 
-    fn of(number: u64) -> Option<Kind> {
+    pub fn of(number: u64) -> Option<Kind> {
         [Kind::Get, Kind::Put, Kind::Delete].into_iter().find(|kind| *kind as u64 == number)
     }
 }
@@ -161,7 +164,7 @@ pub fn read(method: Method, message: &[u8], limits: Limits) -> Option<Vec<Reques
             }
         }
     } else {
-        requests.push(Request::read(method.kind?, message, limits)?);
+        requests.push(Request::for_router(method.kind?, message, limits)?);
     }
     let is_whole = table.is_some() == method.names_table && !requests.is_empty();
     let fits = if method.is_batch() { message.len() <= limits.batch_bytes_max } else { requests.len() == 1 };
@@ -183,31 +186,18 @@ fn read_get_all(message: &[u8], limits: Limits) -> Option<Vec<Request<'_>>> {
             return None;
         }
         let (table, get) = read_named(item.bytes()?, table_get::TABLE, table_get::GET)?;
-        requests.push(Request { table, ..Request::read(Kind::Get, get, limits)? });
+        requests.push(Request { table, ..Request::for_router(Kind::Get, get, limits)? });
     }
     Some(requests)
 }
 
 /// Reads a `flotta.txn.v1.CommitRequest`. The value of its request is the transaction.
 fn read_commit(message: &[u8], limits: Limits) -> Option<Request<'_>> {
-    let mut table = "";
-    let mut context = Context::default();
-    let mut value: &[u8] = &[];
-    let mut seen = 0;
-    let mut ticket = 0;
-    for field in Fields(message) {
-        let (number, content) = field?;
-        once(&mut seen, number)?;
-        match number {
-            txn_request::TABLE => table = std::str::from_utf8(content.bytes()?).ok()?,
-            txn_request::CTX => context = Context::read(content.bytes()?)?,
-            txn_request::TXN => value = content.bytes()?,
-            txn_request::TICKET => ticket = content.number()?,
-            _ => return None,
-        }
-    }
-    let txn = check_txn(value, limits.value_bytes_max)?;
-    let Context { request_id, caller, trace } = context;
+    let numbers = [txn_request::TABLE, txn_request::CTX, txn_request::TXN, txn_request::TICKET];
+    let [table, context, value, ticket] = fields::read(message, numbers).ok()?;
+    let (table, value, ticket) = (table.text().ok()?, value.bytes().ok()?, ticket.number().ok()?);
+    let txn = check_txn(value, limits.value_bytes_max).ok()?;
+    let Context { request_id, caller, trace } = Context::read(context.bytes().ok()?)?;
     // Python drops the request id of a caller who may only read.
     if (limits.has_spans && !trace.parent.is_empty()) || (!txn.writes && !request_id.is_empty()) {
         return None;
@@ -215,7 +205,7 @@ fn read_commit(message: &[u8], limits: Limits) -> Option<Request<'_>> {
     Some(Request {
         kind: if txn.writes { Kind::Txn } else { Kind::ReadTxn },
         table: if table.is_empty() { DEFAULT_TABLE } else { table },
-        key: txn.first_key,
+        key: txn.keys[0],
         value,
         request_id,
         ticket,
@@ -239,14 +229,14 @@ pub fn read_named(message: &[u8], name_field: u64, inner_field: u64) -> Option<(
 
 fn read_item<'a>(method: Method, item: &'a [u8], limits: Limits) -> Option<Request<'a>> {
     if let Some(kind) = method.kind {
-        return Request::read(kind, item, limits);
+        return Request::for_router(kind, item, limits);
     }
     let mut fields = Fields(item);
     let (kind, request) = fields.next().flatten()?;
     if fields.next().is_some() {
         return None;
     }
-    Request::read(Kind::of(kind)?, request.bytes()?, limits)
+    Request::for_router(Kind::of(kind)?, request.bytes()?, limits)
 }
 
 /// Whether the requests of a batch can be sent together. No two may have the same key, because requests of
@@ -262,42 +252,39 @@ fn are_apart(requests: &[Request<'_>]) -> bool {
         && requests.iter().all(|one| keys.insert(one.key))
 }
 
+pub fn check_key(key: &[u8]) -> Checked {
+    Rule::Empty.require("key", !key.is_empty())?;
+    Rule::TooLong.at_most("key", key.len(), KEY_BYTES_MAX)
+}
+
 impl<'a> Request<'a> {
-    fn read(kind: Kind, message: &'a [u8], limits: Limits) -> Option<Request<'a>> {
-        let mut request = Request { kind, ..Request::default() };
-        let mut seen = 0;
-        for field in Fields(message) {
-            let (number, value) = field?;
-            once(&mut seen, number)?;
-            match (kind, number) {
-                (_, key_request::CTX) => {
-                    let context = Context::read(value.bytes()?)?;
-                    request.request_id = context.request_id;
-                    request.caller = context.caller;
-                    request.trace = context.trace;
-                }
-                (_, key_request::KEY) => request.key = value.bytes()?,
-                (Kind::Put, put_request::VALUE) => request.value = value.bytes()?,
-                (Kind::Get, get_request::OPTIONS) => request.read = ReadOptions::read(value.bytes()?)?,
-                (Kind::Get, get_request::HEAD_ONLY) => request.head_only = value.number()? != 0,
-                (Kind::Put, put_request::OPTIONS) => {
-                    request.write = WriteOptions::read(value.bytes()?, false)?
-                }
-                (Kind::Delete, delete_request::OPTIONS) => {
-                    request.write = WriteOptions::read(value.bytes()?, true)?
-                }
-                _ => return None,
-            }
-        }
+    /// `None`: it is invalid, or Python has to make its span or shorten its trace.
+    fn for_router(kind: Kind, message: &'a [u8], limits: Limits) -> Option<Request<'a>> {
+        let request = Request::read(kind, message, limits.value_bytes_max).ok()?;
+        (request.trace.fits() && (!limits.has_spans || request.trace.parent.is_empty())).then_some(request)
+    }
+
+    /// Read a get, a put or a delete.
+    pub fn read(kind: Kind, message: &'a [u8], value_bytes_max: usize) -> Checked<Request<'a>> {
+        let (options, own) = match kind {
+            Kind::Get => (get_request::OPTIONS, get_request::HEAD_ONLY),
+            Kind::Put => (put_request::OPTIONS, put_request::VALUE),
+            _ => (delete_request::OPTIONS, 0),
+        };
+        let [context, key, options, own] =
+            fields::read(message, [key_request::CTX, key_request::KEY, options, own])?;
+        let key = key.bytes()?;
+        check_key(key)?;
+        let Context { request_id, caller, trace } = Context::checked(context.bytes()?)?;
+        let request = Request { kind, key, caller, trace, ..Request::default() };
         if kind == Kind::Get {
-            request.request_id = "";
-        } else if request.write.needs_id && request.request_id.is_empty() {
-            return None;
+            let read = ReadOptions::checked(options.bytes()?, false)?;
+            return Ok(Request { read, head_only: own.flag()?, ..request });
         }
-        let fits =
-            (1..=KEY_BYTES_MAX).contains(&request.key.len()) && request.value.len() <= limits.value_bytes_max;
-        let is_pythons = limits.has_spans && !request.trace.parent.is_empty();
-        (fits && !is_pythons).then_some(request)
+        let value = own.bytes()?;
+        let write = WriteOptions::read(options.bytes()?, kind == Kind::Delete, !request_id.is_empty())?;
+        write.check(kind == Kind::Delete, value.len(), value_bytes_max)?;
+        Ok(Request { value, request_id, write, ..request })
     }
 
     /// Whether the request may be sent again if nothing is known of the first attempt.
@@ -390,7 +377,7 @@ pub mod tests {
     }
 
     #[test]
-    fn invalid_input_falls_back_to_python() {
+    fn router_takes_no_invalid_request() {
         let key = (2, &b"key"[..]);
         let new = message(&[(5, b"new")]);
         let others: [&[(u64, &[u8])]; 9] = [

@@ -1,70 +1,122 @@
-//! Checks a transaction for one shard, as `flotta_cluster/requests/txn_checks.py` does.
-//!
-//! Invariant: a transaction that Python refuses is `None`, and Python reports the error.
+//! Checks a `flotta.txn.v1.Txn`. Gateways check each transaction, and so do storage nodes before they log it.
 
-use super::canonical::{self, Field};
+use super::fields::{canonical, read_canonical, Field};
+use super::refusal::{Checked, Refusal, Rule, ENCODING};
 use crate::limits::{DIGEST_BYTES, KEY_BYTES_MAX, NUMBER_BYTES_MAX, RANGES_MAX, STEPS_MAX, TTL_MS_MAX};
+use crate::proto::{bytes_in, Fields};
 use crate::schema::{
-    add_step, compare, delete_step, get_step, put_plain, put_unless, relation, step, target, touch_step, txn,
+    add_step, compare, delete_step, get_step, put_plain, put_step, put_unless, relation, restore_step, step,
+    target, touch_step, txn,
 };
 use std::collections::HashSet;
 
-#[derive(Debug, PartialEq, Eq)]
+/// What a valid transaction may do.
+#[derive(Debug, Default)]
 pub struct CheckedTxn<'a> {
-    /// Decides the shard. It is empty for a range from the first row.
-    pub first_key: &'a [u8],
+    /// Of each compare and step. The first one decides the shard, and is empty for a range from the first row.
+    pub keys: Vec<&'a [u8]>,
+    pub ranges: usize,
     pub writes: bool,
+    /// Or rewrites existing ones.
+    pub makes_rows: bool,
+    pub returns_rows: bool,
+    pub has_extended_puts: bool,
+    pub restores: bool,
 }
 
 /// A compare or a step.
 #[derive(Default)]
 struct Item<'a> {
+    /// Of a step; 0: a compare.
+    kind: u64,
     key: &'a [u8],
-    range_end: Option<&'a [u8]>,
-    writes: bool,
-    /// The most that it stores.
-    value_bytes: usize,
-    unless_key: Option<&'a [u8]>,
+    is_range: bool,
+    returns_rows: bool,
+    unless_key: &'a [u8],
+    /// Whether a transaction across shards may have it.
+    fits_part: bool,
 }
 
-/// `message`: a `flotta.txn.v1.Txn`.
-pub fn check_txn(message: &[u8], value_bytes_max: usize) -> Option<CheckedTxn<'_>> {
-    let mut checked = None;
-    let mut previous_list = 0;
-    let mut ranges = 0;
-    let mut optional_puts = HashSet::new();
-    let mut unless_keys = HashSet::new();
-    for (place, field) in canonical::fields(message).enumerate() {
+pub fn check_txn(message: &[u8], value_bytes_max: usize) -> Checked<CheckedTxn<'_>> {
+    check(message, value_bytes_max, false)
+}
+
+/// Like `check_txn`, for one table's or one shard's part of a transaction across shards.
+pub fn check_part(message: &[u8], value_bytes_max: usize) -> Checked<CheckedTxn<'_>> {
+    check(message, value_bytes_max, true)
+}
+
+fn check(message: &[u8], value_bytes_max: usize, is_part: bool) -> Checked<CheckedTxn<'_>> {
+    let has_answer = !bytes_in(message, txn::ANSWER).is_empty();
+    Rule::BranchInPart
+        .require("txn", !is_part || (!has_answer && bytes_in(message, txn::FAILURE).is_empty()))?;
+    Rule::OnlyForFunctions.require("txn.answer", !has_answer)?;
+    Rule::EmptyTxn.require("txn", !message.is_empty())?;
+    Rule::TooManySteps.at_most("txn", Fields(message).count(), STEPS_MAX)?;
+    let mut checked = CheckedTxn::default();
+    let mut counts = [0; 3];
+    let mut optional_puts = Vec::new();
+    for field in canonical(message) {
         let (list, content) = field?;
-        let item = match list {
-            txn::COMPARES => read_compare(content.bytes()?)?,
-            txn::SUCCESS | txn::FAILURE => read_step(content.bytes()?)?,
-            _ => return None,
+        let content = content.bytes().ok_or(ENCODING)?;
+        let (name, count, item) = match list {
+            txn::COMPARES => ("txn.compares", &mut counts[0], read_compare(content)),
+            txn::SUCCESS => ("txn.success", &mut counts[1], read_step(content, value_bytes_max)),
+            txn::FAILURE => ("txn.failure", &mut counts[2], read_step(content, value_bytes_max)),
+            _ => return Err(ENCODING),
         };
-        ranges += usize::from(item.range_end.is_some());
-        let fits = place < STEPS_MAX && ranges <= RANGES_MAX && item.value_bytes <= value_bytes_max;
-        if list < previous_list || !fits || !item.has_valid_keys() {
-            return None;
+        let place = *count;
+        *count += 1;
+        let item = item.map_err(within(name, place))?;
+        let rule = if list == txn::COMPARES { Rule::RangeInPart } else { Rule::StepInPart };
+        rule.require("", !is_part || item.fits_part).map_err(within(name, place))?;
+        if item.kind == step::PUT_UNLESS {
+            optional_puts.push((name, place, item.key, item.unless_key));
         }
-        previous_list = list;
-        if let Some(unless_key) = item.unless_key {
-            optional_puts.insert((list, item.key));
-            unless_keys.insert((list, unless_key));
-        }
-        checked.get_or_insert(CheckedTxn { first_key: item.key, writes: false }).writes |= item.writes;
+        checked.add(&item);
     }
-    checked.filter(|_| unless_keys.is_subset(&optional_puts))
+    // A key that is also written needs no check of its own for locks, ownership or permissions.
+    let written: HashSet<_> = optional_puts.iter().map(|(name, _, key, _)| (*name, *key)).collect();
+    for (name, place, _, unless_key) in optional_puts {
+        Rule::UnlessKey
+            .require("unless_key", written.contains(&(name, unless_key)))
+            .map_err(within(name, place))?;
+    }
+    Rule::TooManyRanges.at_most("txn", checked.ranges, RANGES_MAX)?;
+    Ok(checked)
 }
 
-impl Item<'_> {
-    fn has_valid_keys(&self) -> bool {
-        let Some(end) = self.range_end else { return (1..=KEY_BYTES_MAX).contains(&self.key.len()) };
-        // A range may begin just after the longest key, which takes one byte more.
-        self.key.len().max(end.len()) <= KEY_BYTES_MAX + 1 && (end.is_empty() || self.key <= end)
+fn within(list: &'static str, place: usize) -> impl Fn(Refusal) -> Refusal {
+    move |refusal| Refusal { item: Some((list, place)), ..refusal }
+}
+
+impl<'a> CheckedTxn<'a> {
+    fn add(&mut self, item: &Item<'a>) {
+        self.keys.push(item.key);
+        self.ranges += usize::from(item.is_range);
+        self.writes |= !matches!(item.kind, 0 | step::GET);
+        self.makes_rows |= !matches!(item.kind, 0 | step::GET | step::DELETE);
+        self.returns_rows |= item.returns_rows;
+        self.has_extended_puts |= matches!(item.kind, step::REWRITE | step::PUT_UNLESS);
+        self.restores |= item.kind == step::RESTORE;
     }
 }
 
-fn read_compare(message: &[u8]) -> Option<Item<'_>> {
+/// Only a range may begin with the empty key, which stands for the first row.
+fn read_keys<'a>(key: Field<'a>, range_end: Option<Field<'a>>) -> Checked<Item<'a>> {
+    let key = key.bytes()?;
+    let is_range = range_end.is_some_and(Field::is_present);
+    let end = range_end.map_or(Ok(&[][..]), Field::bytes)?;
+    // A range may begin just after the longest key, which takes one byte more.
+    let bytes_max = KEY_BYTES_MAX + usize::from(is_range);
+    Rule::Empty.require("key", is_range || !key.is_empty())?;
+    Rule::TooLong.at_most("key", key.len(), bytes_max)?;
+    Rule::TooLong.at_most("range_end", end.len(), bytes_max)?;
+    Rule::ReversedRange.require("key", end.is_empty() || key <= end)?;
+    Ok(Item { key, is_range, ..Item::default() })
+}
+
+fn read_compare(message: &[u8]) -> Checked<Item<'_>> {
     let numbers = [
         compare::KEY,
         compare::RANGE_END,
@@ -73,62 +125,86 @@ fn read_compare(message: &[u8]) -> Option<Item<'_>> {
         compare::VALUE,
         compare::VERSION,
     ];
-    let [key, range_end, target, relation, value, version] = canonical::read(message, numbers)?;
-    let value = value.bytes()?;
-    let last_relation = match target.number(u64::MAX)? {
-        target::VALUE | target::VERSION => relation::LESS,
-        target::EXISTS => relation::NOT_EQUAL,
-        target::ROWS if value.len() == DIGEST_BYTES => relation::NOT_EQUAL,
-        _ => return None,
-    };
-    relation.number(last_relation)?;
-    version.number(u64::MAX)?;
-    Some(Item { key: key.bytes()?, range_end: range_end.optional()?, ..Item::default() })
+    let [key, range_end, target, relation, value, version] =
+        read_canonical(message, numbers, compare::RANGE_END)?;
+    let (target, relation, value_bytes) = (target.number()?, relation.number()?, value.bytes()?.len());
+    version.number()?;
+    Rule::UnknownValue.at_most("target", target, target::ROWS)?;
+    Rule::UnknownValue.at_most("relation", relation, relation::LESS)?;
+    let has_order = matches!(target, target::VALUE | target::VERSION);
+    Rule::UnorderedTarget.require_with(
+        "relation",
+        has_order || relation <= relation::NOT_EQUAL,
+        target,
+        0,
+    )?;
+    let is_digest = target == target::ROWS;
+    Rule::DigestSize.require_with(
+        "value",
+        !is_digest || value_bytes == DIGEST_BYTES,
+        value_bytes,
+        DIGEST_BYTES,
+    )?;
+    let item = read_keys(key, Some(range_end))?;
+    Ok(Item { fits_part: is_digest || !item.is_range, ..item })
 }
 
-fn read_step(message: &[u8]) -> Option<Item<'_>> {
-    let mut fields = canonical::fields(message);
-    let (kind, content) = fields.next().flatten()?;
-    if fields.next().is_some() {
-        return None;
-    }
-    let content = content.bytes()?;
-    match kind {
-        step::GET => read_get(content),
+fn read_step(message: &[u8], value_bytes_max: usize) -> Checked<Item<'_>> {
+    Rule::EmptyStep.require("", !message.is_empty())?;
+    let mut fields = canonical(message);
+    let (Some(first), None) = (fields.next(), fields.next()) else { return Err(ENCODING) };
+    let (kind, content) = first?;
+    let content = content.bytes().ok_or(ENCODING)?;
+    let item = match kind {
+        step::GET => read_get(content)?,
         step::PUT | step::REWRITE => {
-            let numbers = [put_plain::KEY, put_plain::VALUE, put_plain::TTL_MS, put_plain::PREVIOUS];
-            let [key, value, ttl_ms, previous] = canonical::read(content, numbers)?;
-            ttl_ms.number(TTL_MS_MAX)?;
-            previous.number(1)?;
-            write_of(key, value.bytes()?.len())
+            let (item, previous) = read_put(content, put_plain::PREVIOUS, value_bytes_max)?;
+            Item { returns_rows: previous.flag()?, fits_part: !previous.is_present(), ..item }
         }
         step::PUT_UNLESS => {
-            let numbers = [put_unless::KEY, put_unless::VALUE, put_unless::TTL_MS, put_unless::UNLESS_KEY];
-            let [key, value, ttl_ms, unless_key] = canonical::read(content, numbers)?;
-            ttl_ms.number(TTL_MS_MAX)?;
-            Some(Item { unless_key: Some(unless_key.bytes()?), ..write_of(key, value.bytes()?.len())? })
+            let (item, unless_key) = read_put(content, put_unless::UNLESS_KEY, value_bytes_max)?;
+            Item { unless_key: unless_key.bytes()?, fits_part: true, ..item }
+        }
+        step::RESTORE => {
+            let (item, create_ms) = read_put(content, restore_step::CREATE_TIME_MS, value_bytes_max)?;
+            Rule::Zero.require("create_time_ms", create_ms.number()? != 0)?;
+            item
         }
         step::DELETE => {
             let numbers = [delete_step::KEY, delete_step::RANGE_END, delete_step::PREVIOUS];
-            let [key, range_end, previous] = canonical::read(content, numbers)?;
-            previous.number(1)?;
-            Some(Item { range_end: range_end.optional()?, ..write_of(key, 0)? })
+            let [key, range_end, previous] = read_canonical(content, numbers, delete_step::RANGE_END)?;
+            let fits_part = !range_end.is_present() && !previous.is_present();
+            Item { returns_rows: previous.flag()?, fits_part, ..read_keys(key, Some(range_end))? }
         }
         step::ADD => {
-            let [key, number] = canonical::read(content, [add_step::KEY, add_step::NUMBER])?;
-            number.number(u64::MAX)?;
-            write_of(key, NUMBER_BYTES_MAX)
+            let [key, number] = read_canonical(content, [add_step::KEY, add_step::NUMBER], 0)?;
+            let item = read_keys(key, None)?;
+            number.number()?;
+            Rule::SumTooLarge.at_most("value", NUMBER_BYTES_MAX, value_bytes_max)?;
+            item
         }
         step::TOUCH => {
-            let [key, ttl_ms] = canonical::read(content, [touch_step::KEY, touch_step::TTL_MS])?;
-            ttl_ms.number(TTL_MS_MAX)?;
-            write_of(key, 0)
+            let [key, ttl_ms] = read_canonical(content, [touch_step::KEY, touch_step::TTL_MS], 0)?;
+            let item = read_keys(key, None)?;
+            Rule::NumberTooLarge.at_most("ttl_ms", ttl_ms.number()?, TTL_MS_MAX)?;
+            item
         }
-        _ => None,
-    }
+        _ => return Err(ENCODING),
+    };
+    Ok(Item { kind, ..item })
 }
 
-fn read_get(message: &[u8]) -> Option<Item<'_>> {
+/// All kinds of puts have the same three fields, and a fourth with the number `last`.
+fn read_put(message: &[u8], last: u64, value_bytes_max: usize) -> Checked<(Item<'_>, Field<'_>)> {
+    let numbers = [put_step::KEY, put_step::VALUE, put_step::TTL_MS, last];
+    let [key, value, ttl_ms, last] = read_canonical(message, numbers, 0)?;
+    let item = read_keys(key, None)?;
+    Rule::ValueTooLarge.at_most("value", value.bytes()?.len(), value_bytes_max)?;
+    Rule::NumberTooLarge.at_most("ttl_ms", ttl_ms.number()?, TTL_MS_MAX)?;
+    Ok((item, last))
+}
+
+fn read_get(message: &[u8]) -> Checked<Item<'_>> {
     let numbers = [
         get_step::KEY,
         get_step::RANGE_END,
@@ -138,15 +214,12 @@ fn read_get(message: &[u8]) -> Option<Item<'_>> {
         get_step::KEYS_ONLY,
         get_step::COUNT_ONLY,
     ];
-    let [key, range_end, limit, bytes_max, flags @ ..] = canonical::read(message, numbers)?;
-    limit.number(u32::MAX.into())?;
-    bytes_max.number(u32::MAX.into())?;
+    let [key, range_end, limit, bytes_max, flags @ ..] =
+        read_canonical(message, numbers, get_step::RANGE_END)?;
+    limit.narrow(u32::MAX)?;
+    bytes_max.narrow(u32::MAX)?;
     for flag in flags {
-        flag.number(1)?;
+        flag.flag()?;
     }
-    Some(Item { key: key.bytes()?, range_end: range_end.optional()?, ..Item::default() })
-}
-
-fn write_of(key: Field<'_>, value_bytes: usize) -> Option<Item<'_>> {
-    Some(Item { key: key.bytes()?, writes: true, value_bytes, ..Item::default() })
+    Ok(Item { returns_rows: true, ..read_keys(key, Some(range_end))? })
 }

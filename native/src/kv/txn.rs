@@ -332,9 +332,10 @@ fn is_extended_put(kind: u64) -> bool {
     matches!(kind, step::REWRITE | step::PUT_UNLESS)
 }
 
-/// Whether a serialised simple transaction needs `kv.txn@2`, `kv.prepare@4` or `kv.decide@4`.
+/// Whether a serialised transaction needs `kv.txn@2`, `kv.prepare@4` or `kv.decide@4`.
 pub fn has_extended_puts(message: &[u8]) -> bool {
-    let mut fields = bytes_of(message, txn::SUCCESS).filter_map(|step| Fields(step).next()?);
+    let steps = bytes_of(message, txn::SUCCESS).chain(bytes_of(message, txn::FAILURE));
+    let mut fields = steps.filter_map(|step| Fields(step).next()?);
     fields.any(|(kind, _)| is_extended_put(kind))
 }
 

@@ -8,6 +8,7 @@ mod appender;
 mod block_counter;
 mod block_counts;
 mod changes;
+mod checks;
 mod direct_reads;
 mod disk;
 mod hash;
@@ -124,6 +125,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("TIME_BOUNDS_US", PyTuple::new(py, crate::metrics::BOUNDS_US)?)?;
     module.add("FAILPOINTS", PyTuple::new(py, failpoints::ALL)?)?;
     module.add("LogCorruption", py.get_type::<LogCorruption>())?;
+    module.add("Refused", py.get_type::<checks::Refused>())?;
     module.add("HostFailed", py.get_type::<HostFailed>())?;
     module.add("FailpointReached", py.get_type::<FailpointReached>())?;
     module.add_function(wrap_pyfunction!(hash::key_hashes, module)?)?;
@@ -150,6 +152,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("PageRefused", module.py().get_type::<page::PageRefused>())?;
     module.add_class::<scan_reader::ScanReader>()?;
     module.add_class::<block_counts::BlockCounts>()?;
+    module.add_class::<checks::RequestRules>()?;
     module.add_class::<Peer>()?;
     module.add_class::<writes::WriteRun>()?;
     module.add_class::<txn_runs::TxnRuns>()?;

@@ -9,8 +9,8 @@ pub struct NodeScan(pub node_scan::NodeScan);
 #[pymethods]
 impl NodeScan {
     #[staticmethod]
-    fn of(operation: &[u8]) -> Option<Self> {
-        node_scan::NodeScan::read(operation).map(NodeScan)
+    fn of(operation: &[u8]) -> PyResult<Self> {
+        Ok(NodeScan(node_scan::NodeScan::read(operation)?))
     }
 
     #[getter]

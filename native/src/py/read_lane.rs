@@ -52,15 +52,11 @@ impl<'py> ReadLane<'py> {
         if demand.is_strong() {
             return Ok(barrier.is_some_and(|index| index <= self.applied));
         }
-        if self.revision < demand.session_revision {
-            return Ok(false);
-        }
-        if demand.staleness_ms_max == 0 {
-            return Ok(true);
-        }
-        let staleness_ms: Option<u64> =
-            owner.call_method1(intern!(owner.py(), "staleness_ms"), (self.group,))?.extract()?;
-        Ok(staleness_ms.is_some_and(|staleness_ms| staleness_ms <= demand.staleness_ms_max))
+        let staleness_ms = match demand.staleness_ms_max {
+            0 => None,
+            _ => owner.call_method1(intern!(owner.py(), "staleness_ms"), (self.group,))?.extract()?,
+        };
+        Ok(demand.is_met_locally(self.revision, staleness_ms))
     }
 
     /// Whether one of the gets has to wait for a lock, or for the write of a reservation.

@@ -93,7 +93,7 @@ async def test_options_reach_the_node(cluster: FakeCluster, start_gateway: Start
         )
     )
     get, put, create = leader.seen
-    assert (get.kind, get.head_only, get.consistency) == (sp.GET, True, gw.STRONG)
+    assert (get.kind, get.head_only, get.consistency) == (sp.GET, True, gw.CONSISTENCY_UNSPECIFIED)  # which is STRONG
     assert (get.read_mode, get.max_staleness_ms, get.session_revision) == (gw.READ_YOUR_WRITES, 7, 9)
     assert 0 < get.deadline_ms <= 3000
     assert (put.kind, put.value, put.ttl_ms, put.if_version_equals) == (sp.PUT, b"v", 1234, 77)

@@ -1,19 +1,19 @@
 """Chunks of an index, from both readers: what they wait for, what they leave out, and how much a step reads."""
 
+import string
 from dataclasses import replace
 from random import Random
 from unittest import mock
 
 import pytest
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, POSITION_BYTES_MAX, SCAN_ROWS_MAX
-from flotta_native import NodeScan
-from flotta_proto.flotta.storage_pb2 import SCAN, SCAN_INDEX, SCAN_SHARDS_EXTENDED, Operation, ScanPart, ScanRange
+from flotta_proto.flotta.storage_pb2 import SCAN_SHARDS_EXTENDED, Operation, ScanPart, ScanRange
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_storage.core.keys import data_key
 from flotta_storage.replicas.read_gate import open_view
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.scans import chunks
-from flotta_storage.scans.scan_checks import SCAN_BYTES_MAX, check_scan, check_scan_request
+from flotta_storage.scans.scan_checks import SCAN_BYTES_MAX, check_scan, parse_scan
 
 from tests.harness.storage.python_reader import PythonChunk
 from tests.unit.storage import indexed_shard
@@ -186,28 +186,26 @@ def test_invalid_heads_are_refused(heads):
     assert check_scan(ScanRange(index_id=1, rows_max=1, heads=heads)).field == "scan.heads"
 
 
-def test_native_code_takes_exactly_the_valid_requests():
-    random = Random(1)
-    lengths = (KEY_BYTES_MAX + 1, KEY_BYTES_MAX + 2, POSITION_BYTES_MAX, POSITION_BYTES_MAX + 1)
-    choices = {
-        "rows_max": (0, SCAN_ROWS_MAX, SCAN_ROWS_MAX + 1),
-        "bytes_max": (0, SCAN_BYTES_MAX, SCAN_BYTES_MAX + 1),
-        "start": [bytes(length) for length in lengths],
-        "end": [bytes(length) for length in lengths],
-        "index_id": (0,),
-        "keys_only": (True,),
-        "positions_only": (True,),
-        "heads": (HEADS, HEADS[::-1], HEADS[:1] * 2, [b"a#", b"a#b#"], [b"a"], [b""], [b"a" * 9_999 + b"#"]),
-    }
-    outcomes = set()
-    for _ in range(2_000):
-        scan = {name: random.choice(values) for name, values in choices.items() if random.random() < 0.2}
-        request = Operation(kind=random.choice((SCAN, SCAN_INDEX, SCAN_SHARDS_EXTENDED)), shard_id="0")
-        request.scan.CopyFrom(ScanRange(**{"rows_max": 1, "bytes_max": 1, "index_id": 1} | scan))
-        others = random.choice(([], ["1"], ["0"], ["1", "1"], *(list(map(str, range(1, end))) for end in (32, 33))))
-        request.more_shard_ids.extend(others)
-        request.more_epochs.extend([1] * (len(others) + (random.random() < 0.1)))
-        is_valid = check_scan_request(request) is None
-        assert (NodeScan.of(request.SerializeToString()) is not None) == is_valid, request
-        outcomes.add(is_valid)
-    assert outcomes == {False, True}
+@pytest.mark.parametrize(
+    ("scan", "others", "field"),
+    [
+        ({"rows_max": SCAN_ROWS_MAX, "bytes_max": SCAN_BYTES_MAX, "start": bytes(KEY_BYTES_MAX + 1)}, "", None),
+        ({"index_id": 1, "end": bytes(POSITION_BYTES_MAX), "heads": HEADS}, string.ascii_letters[:31], None),
+        ({"rows_max": 0}, "", "scan.rows_max"),
+        ({"rows_max": SCAN_ROWS_MAX + 1}, "", "scan.rows_max"),
+        ({"bytes_max": SCAN_BYTES_MAX + 1}, "", "scan.bytes_max"),
+        ({"bytes_max": 0}, "", "scan"),
+        ({"start": bytes(KEY_BYTES_MAX + 2)}, "", "scan.start"),
+        ({"index_id": 1, "end": bytes(POSITION_BYTES_MAX + 1)}, "", "scan.end"),
+        ({"positions_only": True}, "", "scan.positions_only"),
+        ({"heads": HEADS}, "", "scan.heads"),
+        ({}, "0", "more_shard_ids"),
+        ({}, "aa", "more_shard_ids"),
+        ({}, string.ascii_letters[:32], "more_shard_ids"),
+    ],
+)
+def test_invalid_field_of_a_scan_is_named(scan, others, field):
+    request = Operation(kind=SCAN_SHARDS_EXTENDED, shard_id="0", more_shard_ids=list(others))
+    request.more_epochs.extend([1] * len(others))
+    request.scan.CopyFrom(ScanRange(**{"rows_max": 1, "bytes_max": 1} | scan))
+    assert getattr(parse_scan(request), "field", None) == field

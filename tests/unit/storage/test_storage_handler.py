@@ -17,9 +17,8 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2, gateway_pb2
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.core.limits import Limits, TableRule
+from flotta_storage.core.limits import TableRule
 from flotta_storage.deletion.expire_command import EXPIRE_ROWS_MAX
-from flotta_storage.serving.admission import check_request
 
 from tests.unit.storage.handler_setup import Setup, get, put
 
@@ -335,7 +334,6 @@ def test_a_detached_handler_says_that_nothing_happened() -> None:
 
 
 def test_conflicting_write_options_are_refused() -> None:
-    """Most writes are let through before each of their fields is looked at."""
     setup, refused = Setup(), 0
     terms = itertools.product(
         (pb.PUT, pb.DELETE), (b"", b"v"), (0, 900, TTL_MS_MAX + 1), (0, 7), (False, True), ("", "id", "i" * 257)
@@ -345,9 +343,10 @@ def test_conflicting_write_options_are_refused() -> None:
         given = {"ttl_ms": ttl_ms, "if_version_equals": version, "if_not_exists": is_new, "request_id": request_id}
         write = pb.Operation(kind=kind, key=b"k", value=value, shard_id="shard-0", **given)
         (reply,) = setup.run(write)
-        refusal = check_request(write, Limits())
-        assert (reply.code == Status.INVALID_ARGUMENT) == (refusal is not None), write
-        refused += refusal is not None
+        conflicts = (value or ttl_ms or is_new) if kind == pb.DELETE else (ttl_ms > TTL_MS_MAX or (version and is_new))
+        is_invalid = bool(conflicts) or len(request_id) > 256
+        assert (reply.code == Status.INVALID_ARGUMENT) == is_invalid, write
+        refused += is_invalid
     assert 20 < refused < 130
 
 

@@ -55,7 +55,8 @@ impl<'py> FrameReads<'_, 'py> {
     /// Returns a frame of the requests that are left.
     pub fn answer(&mut self, budget: &mut ScanBudget) -> PyResult<Vec<u8>> {
         let run = self.run;
-        let requests: Vec<_> = run.scans.iter().map(parse).collect();
+        let requests: Vec<_> =
+            run.scans.iter().map(|scan| node_scan::NodeScan::read(scan.operation).ok()).collect();
         self.catch_up(&requests)?;
         let mut parts_left = Vec::new();
         for (place, part) in run.parts.iter().enumerate() {
@@ -269,10 +270,4 @@ impl<'py> OpenScan<'_, 'py> {
             None => Ok(false),
         }
     }
-}
-
-/// `None`: the request is invalid.
-fn parse(scan: &Scan) -> Option<node_scan::NodeScan> {
-    let request = node_scan::NodeScan::read(scan.operation)?;
-    (!request.is_merged || scan.demand.session_revision == 0).then_some(request)
 }

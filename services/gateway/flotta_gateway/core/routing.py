@@ -19,19 +19,19 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from flotta_cluster.shard_map import Route, ShardMap
+from flotta_native import RequestRules
 from flotta_proto.flotta.storage_pb2 import GET, SCAN, SCAN_EXTENDED, SCAN_INDEX, Operation
 from flotta_proto.kvdb.coordinator_pb2 import DEAD, SUSPECT
-from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, READ_MODE_UNSPECIFIED, READ_YOUR_WRITES, STRONG
+from flotta_proto.kvdb.gateway_pb2 import READ_MODE_UNSPECIFIED, STRONG
 
 
 def any_replica_may_serve(request: Operation) -> bool:
     """EVENTUAL reads may go anywhere. Reading one's own writes needs the leader, unless the request names the revision
     that the session has seen."""
-    return (
-        request.consistency == EVENTUAL
-        and request.kind in (GET, SCAN, SCAN_INDEX, SCAN_EXTENDED)
-        and (request.read_mode != READ_YOUR_WRITES or request.session_revision > 0)
-    )
+    if request.kind not in (GET, SCAN, SCAN_INDEX, SCAN_EXTENDED):
+        return False
+    *_, any_replica = RequestRules.demand(request.consistency, request.read_mode, 0, request.session_revision)
+    return any_replica
 
 
 def make_strong(request: Operation) -> None:

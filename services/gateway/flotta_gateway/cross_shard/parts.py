@@ -13,7 +13,7 @@ from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, hashed_parts, is_within_one_tag, key_with_tag
 from flotta_cluster.requests.query_checks import check_index_reads
-from flotta_cluster.requests.request_checks import RequestLimits, check_context, check_size
+from flotta_cluster.requests.request_checks import RequestLimits, check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.requests.txn_checks import (
@@ -21,7 +21,6 @@ from flotta_cluster.requests.txn_checks import (
     KEYED_ANSWER_BYTES_MAX,
     SCANNED_ROWS_MAX,
     STEPS_MAX,
-    check_part,
     step_key,
 )
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
@@ -29,6 +28,7 @@ from flotta_cluster.tables.table_names import table_name_fault
 from flotta_native import key_hashes
 from flotta_proto.flotta.cross_shard_pb2 import IndexCompare
 from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, IndexRead, Txn
+from flotta_runtime.checks.requests import check_context, check_part
 
 from flotta_gateway.core.shared_commits import check_shared
 

@@ -28,7 +28,7 @@ from google.protobuf.message import DecodeError
 from flotta_storage.calls.call_rounds import Offload, ProposedRound, Rounds
 from flotta_storage.calls.functions import Functions, PreparedCall
 from flotta_storage.calls.waiting_calls import BatchedCall, BatchReply, WaitingCall
-from flotta_storage.core.limits import Refusal, check_conditions, check_key
+from flotta_storage.core.limits import Refusal, check_key, check_request_id
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
@@ -168,7 +168,7 @@ class Calls:
             self._timer = asyncio.get_running_loop().call_later(LOOK_EVERY_S, self._check_deadlines)
 
     def _prepared(self, request_id: str, value: bytes | Invocation) -> PreparedCall | Refusal:
-        refusal = check_conditions(0, 0, False, request_id) if request_id else None
+        refusal = check_request_id(request_id) if request_id else None
         if refusal is not None:
             return refusal
         if self._functions is None:

@@ -3,15 +3,25 @@ field, and the limit if there is one. A refused request never gets into a shard'
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Final, TypeVarTuple
 
-from flotta_cluster.error_info import NO_INFO, ErrorInfo, ErrorReason
+from flotta_cluster.error_info import NO_INFO, ErrorInfo
 from flotta_cluster.errors import PayloadTooLarge, ServiceError
-from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
-from flotta_proto.kvdb.gateway_pb2 import Consistency, ReadMode
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+from flotta_native import Refused, RequestRules
+from flotta_proto.flotta.storage_pb2 import DELETE, Operation
+from flotta_runtime.checks.refusals import SENTENCES, BrokenRule
 
-CONSISTENCIES = frozenset(Consistency.values())
-READ_MODES = frozenset(ReadMode.values())
+_Arguments = TypeVarTuple("_Arguments")
+_NODE_SENTENCES: Final = SENTENCES | {
+    "TooLong": "{field} has {size} bytes, the limit is {limit}",
+    "ValueTooLarge": "{field} has {size} bytes, the limit is {limit}",
+    "NumberTooLarge": "{field} is {size}, the limit is {limit}",
+    "ExclusiveConditions": "if_not_exists and if_version_equals are mutually exclusive",
+    "NotForDelete": "{field} has no meaning for a delete; leave it unset",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,55 +75,48 @@ class Refusal:
         """The refusal for the InvalidArgument or PayloadTooLarge of a check that gateways share."""
         return cls(field, error.message, too_large=isinstance(error, PayloadTooLarge), info=error.info)
 
+    @classmethod
+    def of_native(cls, refused: Refused, table: str = "") -> Refusal:
+        """`table`: the name of the one that has set the limit of values."""
+        broken = BrokenRule.of(refused)
+        sentences = _NODE_SENTENCES
+        if table:
+            sentences = sentences | {
+                "ValueTooLarge": "{field} has {size} bytes, the limit of table " + table + " is {limit}"
+            }
+        return cls.of_error(broken.field, broken.error(sentences))
+
 
 def check_key(key: bytes) -> Refusal | None:
-    if not key:
-        return Refusal("key", "key must not be empty")
-    if len(key) > KEY_BYTES_MAX:
-        info = ErrorInfo(ErrorReason.TOO_LONG, "key", len(key), KEY_BYTES_MAX)
-        return Refusal("key", f"key has {len(key)} bytes, the limit is {KEY_BYTES_MAX}", info=info)
+    return _refusal_of(RequestRules.check_key, key)
+
+
+def check_request_id(request_id: str) -> Refusal | None:
+    return _refusal_of(RequestRules.check_request_id, request_id)
+
+
+def check_read(consistency: int, read_mode: int) -> Refusal | None:
+    return _refusal_of(RequestRules.check_read, consistency, read_mode)
+
+
+def check_write(request: Operation, value_bytes: int, limits: Limits) -> Refusal | None:
+    """Check the fields of a put or a delete, but for its key. `value_bytes` saves a copy of the value."""
+    options = (request.ttl_ms, request.if_version_equals, request.if_not_exists)
+    try:
+        RequestRules.check_write(request.kind == DELETE, options, value_bytes, limits.value_bytes_max)
+        RequestRules.check_request_id(request.request_id)
+    except Refused as refused:
+        return Refusal.of_native(refused, limits.table)
     return None
 
 
-def check_value(value: bytes, limits: Limits) -> Refusal | None:
-    if len(value) > limits.value_bytes_max:
-        whose = f" of table {limits.table}" if limits.table else ""
-        text = f"value has {len(value)} bytes, the limit{whose} is {limits.value_bytes_max}"
-        info = ErrorInfo(ErrorReason.VALUE_TOO_LARGE, "value", len(value), limits.value_bytes_max)
-        return Refusal("value", text, too_large=True, info=info)
+def _refusal_of(check: Callable[[*_Arguments], None], *arguments: *_Arguments) -> Refusal | None:
+    try:
+        check(*arguments)
+    except Refused as refused:
+        return Refusal.of_native(refused)
     return None
 
 
 def check_shard_id(shard_id: str) -> Refusal | None:
     return None if shard_id else Refusal("shard_id", "shard_id must not be empty")
-
-
-def check_read(consistency: int, read_mode: int) -> Refusal | None:
-    if consistency not in CONSISTENCIES:
-        return Refusal("consistency", f"consistency has the unknown value {consistency}")
-    if read_mode not in READ_MODES:
-        return Refusal("read_mode", f"read_mode has the unknown value {read_mode}")
-    return None
-
-
-def check_conditions(ttl_ms: int, if_version_equals: int, if_not_exists: bool, request_id: str) -> Refusal | None:
-    if ttl_ms > TTL_MS_MAX:
-        info = ErrorInfo(ErrorReason.NUMBER_TOO_LARGE, "ttl_ms", ttl_ms, TTL_MS_MAX)
-        return Refusal("ttl_ms", f"ttl_ms is {ttl_ms}, the limit is {TTL_MS_MAX}", info=info)
-    if if_version_equals and if_not_exists:
-        return Refusal("if_not_exists", "if_not_exists and if_version_equals are mutually exclusive")
-    if len(request_id.encode()) > REQUEST_ID_BYTES_MAX:
-        size = len(request_id.encode())
-        info = ErrorInfo(ErrorReason.TOO_LONG, "request_id", size, REQUEST_ID_BYTES_MAX)
-        return Refusal("request_id", f"request_id has {size} bytes, the limit is {REQUEST_ID_BYTES_MAX}", info=info)
-    return None
-
-
-def check_delete(ttl_ms: int, if_not_exists: bool, value: bytes) -> Refusal | None:
-    if ttl_ms:
-        return Refusal("ttl_ms", "ttl_ms has no meaning for a delete; leave it 0")
-    if if_not_exists:
-        return Refusal("if_not_exists", "if_not_exists has no meaning for a delete; leave it unset")
-    if value:
-        return Refusal("value", "a delete takes no value; leave it empty")
-    return None

@@ -15,7 +15,7 @@ from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
 from flotta_cluster.requests.query_checks import check_index_compares
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.request_limits import REQUEST_ID_BYTES_MAX
-from flotta_cluster.requests.txn_checks import KEYED_ANSWER_BYTES_MAX, check_part, has_extended_puts, writes_rows
+from flotta_cluster.requests.txn_checks import KEYED_ANSWER_BYTES_MAX, has_extended_puts
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.cross_shard_pb2 import Decide, Finish, Prepare, Verdict
 from flotta_proto.flotta.storage_pb2 import (
@@ -31,6 +31,7 @@ from flotta_proto.flotta.storage_pb2 import (
 )
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.dedup import FINGERPRINT_BYTES
+from flotta_runtime.checks.requests import check_part
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.ledger import ATTEMPT_ID_BYTES
@@ -145,7 +146,7 @@ class PartRequests:
             declined = Verdict(kind=Verdict.STALE, is_locked=True)
         if declined is not None:
             return replies.done(request, declined.SerializeToString())
-        stamp_ms = stamps.of(replica) if writes_rows(asked.txn) else upkeep_stamp_ms(stamps.of, replica)
+        stamp_ms = stamps.of(replica) if asked.txn.success else upkeep_stamp_ms(stamps.of, replica)
         return _Entry(request, prepare_payloads[version](stamp_ms, asked.SerializeToString()))
 
     def _passes_holds(self, request: Operation, replica: Replica) -> bool:
@@ -270,7 +271,7 @@ def _malformed(request: Operation, asked: Prepare | Decide) -> Refusal | None:
     if asked.key and (asked.request_id or asked.is_keyed) and (refusal := check_key(asked.key)):
         return refusal
     if not asked.request_id:
-        writes = asked.answer or writes_rows(asked.txn) or any(vote.has_rows for vote in asked.votes)
+        writes = asked.answer or asked.txn.success or any(vote.has_rows for vote in asked.votes)
         return Refusal("request_id", "a transaction that writes needs a request id") if writes else None
     is_timed = len(asked.request_id) <= REQUEST_ID_BYTES_MAX and attempt_ms(asked.request_id) is not None
     if not is_timed or len(asked.fingerprint) != FINGERPRINT_BYTES:

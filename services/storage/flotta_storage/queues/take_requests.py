@@ -27,7 +27,7 @@ from flotta_runtime.logging import get_logger
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.keys import DATA_PREFIX
-from flotta_storage.core.limits import Refusal, check_conditions
+from flotta_storage.core.limits import Refusal, check_request_id
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.history.records import NoteRecord, Record
 from flotta_storage.queues.queue_rounds import ParkedTake, QueueRounds
@@ -141,7 +141,7 @@ class Takes:
         latest_ms = max(until_ms, now_ms + min(SETTLE_MS, wait_ms_max))
         deadline_ms = now_ms + wait_ms_max
         parked = ParkedTake(request, answer, take.queue, take.consumer, take.jobs_max, until_ms, latest_ms, deadline_ms)
-        return check_conditions(0, 0, False, request.request_id) or parked
+        return check_request_id(request.request_id) or parked
 
     def _queue_without_barrier(self, take: ParkedTake) -> QueueRounds | None:
         """The take's queue, if the take can join it at once. Each round checks the write gate for all its takes.

@@ -5,12 +5,12 @@ from __future__ import annotations
 import enum
 from collections.abc import Sequence
 
+from flotta_native import RequestRules
 from flotta_replica.api import View
 
 from flotta_storage.core import keys
 from flotta_storage.core.dedup import next_out_of_window_ms
 from flotta_storage.core.resharding.open_splits import held_since_ms
-from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import ShardState
 
 
@@ -41,14 +41,10 @@ def read_many(
 
 
 def _living(row: bytes, group_time_ms: int, wall_ms: int) -> bytes | Miss:
-    header = header_of(row)
-    if not header.expire_ms:
-        return row
-    if header.expired(group_time_ms):
-        return Miss.ABSENT
-    if header.expired(wall_ms):
+    is_visible = RequestRules.is_visible(row, group_time_ms, wall_ms)
+    if is_visible is None:
         return Miss.OVERDUE
-    return row
+    return row if is_visible else Miss.ABSENT
 
 
 def next_expiries_ms(view: View) -> tuple[int | None, int | None]:

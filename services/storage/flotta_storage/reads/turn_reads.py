@@ -164,13 +164,13 @@ class TurnReads:
                 done = partial(self._after_commit, replica, read, wall_ms)
                 self._shards.parking.until_committed(replica, read.request.key, until_ms, done)
             elif isinstance(row, bytes):
-                answered.append((read, replies.found(read.request, row, revision, guarantee)))
+                answered.append((read, replies.got(read.request, row, revision, guarantee)))
             elif row is Miss.OVERDUE:
                 overdue.append(read)
             elif row is Miss.MOVED:
                 answered.append((read, replies.moved(read.request, self._shards.hints)))
             else:
-                answered.append((read, replies.absent(read.request, revision, guarantee)))
+                answered.append((read, replies.got(read.request, None, revision, guarantee)))
         _answer(answered)
         return overdue
 

@@ -11,10 +11,7 @@ import enum
 from dataclasses import dataclass
 from typing import Final
 
-# The numbers of kvdb.gateway.Consistency and ReadMode.
-STRONG_CONSISTENCY: Final = 1
-EVENTUAL_CONSISTENCY: Final = 2
-READ_YOUR_WRITES: Final = 1
+from flotta_native import RequestRules
 
 
 class ReadConsistency(enum.IntEnum):
@@ -37,11 +34,9 @@ class Demand:
     def met_locally(self, applied_revision: int, last_barrier_ms: int | None, now_ms: int) -> bool:
         """Whether the state as it is can answer. `last_barrier_ms`: when the newest completed barrier began, on the
         clock of `now_ms`."""
-        if self.guarantee is ReadConsistency.LINEARIZABLE or applied_revision < self.session_revision:
-            return False
-        return not self.max_staleness_ms or (
-            last_barrier_ms is not None and now_ms - last_barrier_ms <= self.max_staleness_ms
-        )
+        staleness_ms = None if last_barrier_ms is None else max(0, now_ms - last_barrier_ms)
+        fields = (self.guarantee, self.session_revision, self.max_staleness_ms)
+        return RequestRules.meets_demand(fields, applied_revision, staleness_ms)
 
 
 STRONG: Final = Demand(ReadConsistency.LINEARIZABLE)
@@ -50,14 +45,7 @@ STRONG: Final = Demand(ReadConsistency.LINEARIZABLE)
 def demand(consistency: int, read_mode: int, max_staleness_ms: int, session_revision: int) -> Demand:
     """The weakest guarantee that fulfils the fields of a request. STRONG if neither consistency nor read mode is set,
     and for READ_YOUR_WRITES without the session's revision."""
-    if consistency == STRONG_CONSISTENCY:
-        return STRONG
-    if read_mode == READ_YOUR_WRITES:
-        if not session_revision:
-            return STRONG
-        return Demand(ReadConsistency.SESSION, session_revision, max_staleness_ms)
-    if consistency != EVENTUAL_CONSISTENCY:
-        return STRONG
-    if max_staleness_ms:
-        return Demand(ReadConsistency.BOUNDED, 0, max_staleness_ms)
-    return Demand(ReadConsistency.EVENTUAL)
+    guarantee, revision, staleness_ms, _ = RequestRules.demand(
+        consistency, read_mode, max_staleness_ms, session_revision
+    )
+    return STRONG if guarantee == STRONG.guarantee else Demand(ReadConsistency(guarantee), revision, staleness_ms)

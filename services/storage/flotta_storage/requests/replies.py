@@ -20,6 +20,7 @@ from flotta_cluster.indexes.values import INDEXED_BYTES_MAX
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX
 from flotta_consensus.api import Rejected, RejectReason, RoleChange, StateCorrupt, Unknown
+from flotta_native import RequestRules
 from flotta_proto.flotta.storage_pb2 import (
     ANY,
     BOUNDED,
@@ -28,13 +29,13 @@ from flotta_proto.flotta.storage_pb2 import (
     SESSION,
     Operation,
     Reply,
+    ReplyFrame,
 )
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.dedup import row_key
 
 from flotta_storage.core.dedup import began_before, records_of
 from flotta_storage.core.limits import Refusal
-from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.timed_ids import attempt_ms
 from flotta_storage.core.txn_limits import StepFailure
 from flotta_storage.core.writes import WriteKind, WriteResult
@@ -291,24 +292,10 @@ def written(request: Operation, result: WriteResult, hints: Hints, now_ms: int, 
     )
 
 
-def found(request: Operation, row: bytes, revision: int, guarantee: ReadConsistency) -> Reply:
-    version, create_ms, update_ms, expire_ms = header_of(row)
-    return Reply(
-        call=request.call,
-        code=_OK,
-        value=b"" if request.head_only else value_of(row),
-        version=version,
-        create_time_ms=create_ms,
-        update_time_ms=update_ms,
-        expire_time_ms=expire_ms,
-        shard_id=request.shard_id,
-        revision=revision,
-        guarantee=GUARANTEES[guarantee],
-    )
-
-
-def absent(request: Operation, revision: int, guarantee: ReadConsistency) -> Reply:
-    return _reply(request, Status.NOT_FOUND, "key does not exist", revision=revision, guarantee=GUARANTEES[guarantee])
+def got(request: Operation, row: bytes | None, revision: int, guarantee: ReadConsistency) -> Reply:
+    """The reply to a get. `row`: the stored one, if it has not expired."""
+    frame = RequestRules.get_reply(request.call, request.head_only, request.shard_id, row, revision, guarantee)
+    return ReplyFrame.FromString(frame).replies[0]
 
 
 def unreached(request: Operation, revision: int) -> Reply:

@@ -27,6 +27,7 @@ from flotta_cluster.hashing import table_of
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
 from flotta_native import NodeScan, ScanReader
 from flotta_proto.flotta.storage_pb2 import ANY, LINEARIZABLE, Operation, Reply
+from flotta_runtime.checks.requests import known_bytes
 
 from flotta_storage.core.limits import Refusal, check_read, check_shard_id
 from flotta_storage.core.locking.key_locks import ALL_KEYS, Footprint
@@ -42,7 +43,7 @@ from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.chunks import STEP_LIMITS, Chunk, ChunkRefused, StepLimits
 from flotta_storage.scans.client_view import ClientView
-from flotta_storage.scans.scan_checks import MERGED_KINDS, check_scan_request
+from flotta_storage.scans.scan_checks import MERGED_KINDS, parse_scan
 from flotta_storage.scans.scan_load import ScanLoad
 from flotta_storage.waiting.parking import blocking_vote
 from flotta_storage.waiting.waiters import Blocked
@@ -184,11 +185,13 @@ class ShardScanner:
     def _admit(self, request: Operation) -> dict[Replica, int] | Reply:
         """The shards of a valid request with their epochs, or its refusal. Takes room in the budget."""
         shards = self._shards
-        refusal = check_scan_request(request) or check_shard_id(request.shard_id)
-        if refusal := refusal or check_read(request.consistency, request.read_mode):
+        parsed = parse_scan(request)
+        if isinstance(parsed, Refusal):
+            return replies.refused(request, parsed)
+        if refusal := check_shard_id(request.shard_id) or check_read(request.consistency, request.read_mode):
             return replies.refused(request, refusal)
         epochs = {}
-        for shard_id, epoch in _parsed(request).shards:
+        for shard_id, epoch in parsed.shards:
             replica = shards.replicas.of_shard(shard_id)
             if replica is None or open_view(replica, epoch) is None:
                 return replies.moved(request, shards.hints)
@@ -299,12 +302,12 @@ class ShardScanner:
             return replies.rate_limited(request)
         try:
             if scan.kept is not None:
-                parsed = _parsed(request)
+                parsed = NodeScan.of(known_bytes(request))
                 looked_up = request.keys if parsed.index_id is None else ()
                 return Chunk(parsed, [scan.kept.shard], ANY, looked_up=looked_up)
             if isinstance(views := self._open_views(scan), Reply):
                 return views
-            return Chunk(_parsed(request), views, replies.GUARANTEES[scan.demand.guarantee])
+            return Chunk(NodeScan.of(known_bytes(request)), views, replies.GUARANTEES[scan.demand.guarantee])
         except ChunkRefused as reason:
             if scan.kept is None:
                 return replies.unavailable(request, str(reason))
@@ -392,13 +395,6 @@ class ShardScanner:
         if scan.kept is not None:
             scan.kept.give_back()
         scan.answer([reply], scan.size)
-
-
-def _parsed(request: Operation) -> NodeScan:
-    request.DiscardUnknownFields()  # the native code reads only some wire types
-    if (parsed := NodeScan.of(request.SerializeToString())) is None:
-        raise ValueError("the native code refuses a scan that has passed its checks")
-    return parsed
 
 
 def _stuck_vote(scan: _Scan, replica: Replica, locked: Footprint) -> int:

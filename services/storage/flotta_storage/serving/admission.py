@@ -5,14 +5,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Final
 
-from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX, TTL_MS_MAX
 from flotta_consensus.api import AnswerPlan
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, Operation, Reply
 
 from flotta_storage.core import limits as checks
-from flotta_storage.core.limits import CONSISTENCIES, READ_MODES, Limits, Refusal
+from flotta_storage.core.limits import Limits, Refusal
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.core.write_gate import WriteGate
 from flotta_storage.core.writes import write_payload
@@ -23,10 +21,6 @@ from flotta_storage.requests.budget import OVERHEAD_BYTES, Admitted
 from flotta_storage.requests.lost_rows import is_lost
 from flotta_storage.requests.shard_access import ShardAccess
 
-_NO_CONDITIONS: Final = (0, 0, False)
-_SHORT_ID: Final = REQUEST_ID_BYTES_MAX // 4
-"""A character has at most four bytes, so an id of at most this many characters is never too long."""
-
 
 def check_request(request: Operation, limits: Limits, read_only: Refusal | None = None) -> Refusal | None:
     """The first field that is invalid for every shard of the table."""
@@ -36,23 +30,9 @@ def check_request(request: Operation, limits: Limits, read_only: Refusal | None 
         return refusal
     if kind == GET:
         return checks.check_read(request.consistency, request.read_mode)
-    if kind == PUT:
-        refusal = read_only or checks.check_value(request.value, limits)
-    elif kind == DELETE:
-        refusal = read_only or checks.check_delete(request.ttl_ms, request.if_not_exists, request.value)
-    else:
+    if kind not in (PUT, DELETE):
         return Refusal("kind", f"kind is {kind}, it must be GET, PUT, DELETE or SCAN")
-    return refusal or checks.check_conditions(
-        request.ttl_ms, request.if_version_equals, request.if_not_exists, request.request_id
-    )
-
-
-def _go_together(kind: int, conditions: tuple[int, int, bool]) -> bool:
-    """Whether these conditions are valid for a write: the quick form of what `check_request` explains."""
-    ttl_ms, if_version_equals, if_not_exists = conditions
-    if kind == DELETE:
-        return not ttl_ms and not if_not_exists
-    return ttl_ms <= TTL_MS_MAX and not (if_version_equals and if_not_exists)
+    return read_only or checks.check_write(request, len(request.value), limits)
 
 
 def _is_splitting(replica: Replica, state: ShardState) -> bool:
@@ -91,8 +71,7 @@ class Admission:
     def sort(
         self, requests: Sequence[Operation], replica: Replica, state: ShardState, stamps: FrameStamps
     ) -> AdmissionResult:
-        """Check requests for one shard, and encode the writes as log entries. The checks run for each request, so they
-        are inline, and `check_request` runs only for an unusual one."""
+        """Check requests for one shard, and encode the writes as log entries."""
         result = AdmissionResult()
         shards = self._shards
         mirror_term = 0  # the leader's term, if the shard was part of a mirror
@@ -102,9 +81,9 @@ class Admission:
             value = request.value
             epoch = request.epoch
             size = len(key) + len(value) + OVERHEAD_BYTES
-            is_routed = is_owned and (not epoch or epoch == state.epoch) and 0 < len(key) <= KEY_BYTES_MAX
+            is_routed = is_owned and (not epoch or epoch == state.epoch) and checks.check_key(key) is None
             if kind == GET:
-                if not is_routed or request.consistency not in CONSISTENCIES or request.read_mode not in READ_MODES:
+                if not is_routed or checks.check_read(request.consistency, request.read_mode):
                     result.refused.append(self.refusal(request, state, splitting=_is_splitting(replica, state)))
                 elif shards.budget.take(size):
                     result.reads.append((request, size))
@@ -117,14 +96,7 @@ class Admission:
                     mirror_term = gate.role.term
             conditions = (request.ttl_ms, request.if_version_equals, request.if_not_exists)
             request_id = request.request_id
-            is_plain = (
-                gate.read_only is None
-                and len(value) <= gate.limits.value_bytes_max
-                and len(request_id) <= _SHORT_ID
-                and (conditions == _NO_CONDITIONS or _go_together(kind, conditions))
-                and (kind == PUT or not value)
-            )
-            is_valid = is_plain or check_request(request, gate.limits, gate.read_only) is None
+            is_valid = gate.read_only is None and checks.check_write(request, len(value), gate.limits) is None
             if not is_routed or not is_valid:
                 result.refused.append(self.refusal(request, state, gate, splitting=_is_splitting(replica, state)))
             elif not gate.is_leader:

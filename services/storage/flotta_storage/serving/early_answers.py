@@ -12,15 +12,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from flotta_consensus.api import AnsweredByHost, AnswerPlan, StateCorrupt
-from flotta_proto.flotta.storage_pb2 import PUT, Operation
+from flotta_native import RequestRules
+from flotta_proto.flotta.storage_pb2 import Operation
 from flotta_replica.dedup import row_key
 
-from flotta_storage.core import keys
 from flotta_storage.core.dedup import records_of
-from flotta_storage.core.index_catalog import IndexCatalog
-from flotta_storage.core.rows import encode_row
+from flotta_storage.core.index_catalog import encoder_of
 from flotta_storage.core.writes import WriteKind, WriteResult
-from flotta_storage.indexes.run_checks import all_fit
 from flotta_storage.replicas.replica_table import Replica
 
 
@@ -29,7 +27,8 @@ def plan_of(link: int, replica: Replica, table: str, writes: Sequence[Operation]
     catalog = replica.indexes()
     if catalog.unique:
         return None
-    calls = [write.call if _is_certain(write, catalog) else 0 for write in writes]
+    strict = [encoder_of(spec) for spec in catalog.strict]
+    calls = [write.call if RequestRules.is_certain_put(write.SerializeToString(), strict) else 0 for write in writes]
     named = table.encode()
     guarded = [
         (place, row_key(named, write.key, write.request_id.encode()))
@@ -53,12 +52,6 @@ def plan_of(link: int, replica: Replica, table: str, writes: Sequence[Operation]
     group_ms = machine.group_time_ms()
     unlocked = replica.unlocked_index()
     return AnswerPlan(link, applied, group_ms, revision - applied, now_ms, shard_id, calls, unlocked)
-
-
-def _is_certain(write: Operation, catalog: IndexCatalog) -> bool:
-    if write.kind != PUT or not write.epoch or write.if_version_equals or write.if_not_exists:
-        return False
-    return not catalog.strict or all_fit(catalog, [(keys.data_key(write.key), encode_row(1, 1, 1, 0, write.value))])
 
 
 def check_early_answer(outcome: AnsweredByHost, plan: AnswerPlan) -> None:

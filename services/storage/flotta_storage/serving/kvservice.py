@@ -29,9 +29,9 @@ from flotta_cluster.errors import (
     Unavailable,
     UnexpectedError,
 )
-from flotta_cluster.requests.node_requests import add_options
 from flotta_cluster.requests.replies import NOT_VERSION_ZERO
 from flotta_consensus.identity import Identity
+from flotta_native import RequestRules
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, Operation, Reply
 from flotta_proto.kvdb import kvstore_pb2 as kv
 from flotta_proto.kvdb import replication_pb2
@@ -78,6 +78,13 @@ def error_of(reply: Reply) -> ServiceError | None:
     if code == Status.TIMEOUT:
         return Timeout(reply.message, shard_id=reply.shard_id)
     return UnexpectedError(reply.message)
+
+
+def _add_options(write: Operation, request: kv.KeyValueRequest | kv.DeleteRequest) -> None:
+    version = request.if_version_equals if request.HasField("if_version_equals") else None
+    conditions = RequestRules.node_conditions(write.kind == DELETE, version, request.if_not_exists)
+    write.if_version_equals, write.if_not_exists = conditions
+    write.ttl_ms = request.ttl_ms
 
 
 def _written(response: type[_WriteResponse], reply: Reply) -> _WriteResponse:
@@ -127,7 +134,7 @@ class KvService(KVServiceServicer):
 
     async def Set(self, request: kv.KeyValueRequest, context: Any) -> kv.SetResponse:
         put = Operation(kind=PUT, key=request.key, value=request.value, request_id=request.request_id)
-        add_options(put, request)
+        _add_options(put, request)
         reply = await self._execute(put, context)
         if reply.code == Status.ALREADY_EXISTS and not request.if_not_exists:
             return kv.SetResponse(version=reply.version, outcome=kv.VERSION_MISMATCH, message=NOT_VERSION_ZERO)
@@ -135,7 +142,7 @@ class KvService(KVServiceServicer):
 
     async def Delete(self, request: kv.DeleteRequest, context: Any) -> kv.DeleteResponse:
         delete = Operation(kind=DELETE, key=request.key, request_id=request.request_id)
-        add_options(delete, request)
+        _add_options(delete, request)
         return _written(kv.DeleteResponse, await self._execute(delete, context))
 
     async def ReplicateSet(self, request: kv.ReplicateSetRequest, context: Any) -> kv.SetResponse:

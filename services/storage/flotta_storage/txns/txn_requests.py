@@ -15,15 +15,15 @@ from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
 from flotta_cluster.features import Feature
 from flotta_cluster.requests.queue_checks import only_consumes
 from flotta_cluster.requests.request_checks import RequestLimits
-from flotta_cluster.requests.txn_checks import TxnEffects, check_label, check_txn
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_replica.api import FrozenView
+from flotta_runtime.checks.requests import CheckedTxn, check_label, check_txn
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core import keys
-from flotta_storage.core.limits import Refusal, check_conditions
+from flotta_storage.core.limits import Refusal, check_request_id
 from flotta_storage.core.locking.key_locks import Footprint, footprint_of
 from flotta_storage.replicas.read_gate import open_view
 from flotta_storage.replicas.replica_table import Replica
@@ -48,7 +48,7 @@ _ByShard = dict[tuple[int, int, int], tuple[Replica, list[Admitted]]]
 """Transactions by group, timeout and version of the command."""
 
 
-class _CheckedTxn(NamedTuple):
+class _AdmittedTxn(NamedTuple):
     """A transaction that has passed the checks at its leader."""
 
     replica: Replica
@@ -170,7 +170,7 @@ class Transactions:
         outcome = read_txn(view, shard.state, Txn.FromString(request.value), shard.revision, shard.group_ms, wall_ms)
         return self._reply(request, outcome, now_ms, shard.group_ms)
 
-    def _checked(self, request: Operation) -> Reply | _CheckedTxn:
+    def _checked(self, request: Operation) -> Reply | _AdmittedTxn:
         """The replica that may do the transaction, and whether it needs an entry in the log; otherwise the reply that
         refuses it. Fields that this release does not know are removed from the request, so that none gets into the
         log."""
@@ -180,16 +180,13 @@ class Transactions:
         replica, state, gate = admitted
         try:
             txn = Txn.FromString(request.value)
-            txn.DiscardUnknownFields()
-            if txn.answer:
-                raise InvalidArgument("txn.answer is only for functions")
             effects = check_txn(txn, RequestLimits(gate.limits.value_bytes_max))
             check_label(request.kind, effects)
         except DecodeError:
             return replies.refused(request, Refusal("txn", "txn is malformed"))
         except (InvalidArgument, PayloadTooLarge) as error:
             return replies.refused(request, Refusal.of_error("txn", error))
-        refusal = check_conditions(0, 0, False, request.request_id)
+        refusal = check_request_id(request.request_id)
         refusal = refusal or (gate.read_only if effects.writes else None)
         # The log decides about a transaction with a request id: it may have been done while the shard had all its keys.
         if refusal is None and not request.request_id and not owns_all(state, txn):
@@ -202,8 +199,8 @@ class Transactions:
             return self._shards.refuse_feature(request, Feature.CREATION_TIMES)
         if needs_lost_row(replica, txn):
             return replies.unreadable(request, replica)
-        request.value = txn.SerializeToString()
-        return _CheckedTxn(replica, effects.writes or bool(request.request_id), _version_of(effects))
+        request.value = effects.serialised
+        return _AdmittedTxn(replica, effects.writes or bool(request.request_id), _version_of(effects))
 
     def _reply(self, request: Operation, outcome: TxnOutcome, now_ms: int, group_ms: int) -> Reply:
         """A gateway sends no epoch if its map is stale. It would add its old number of shards to a refusal of spread
@@ -233,7 +230,7 @@ class Transactions:
             answer(answers, taken)
 
 
-def _version_of(effects: TxnEffects) -> int:
+def _version_of(effects: CheckedTxn) -> int:
     """The oldest version of `kv.txn` that has all steps of a transaction."""
     if effects.restores:
         return 3

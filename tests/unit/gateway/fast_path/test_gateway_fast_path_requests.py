@@ -1,4 +1,4 @@
-"""The native router and Python give byte-identical results for simple requests."""
+"""A call that passes from the router to the dispatcher sends the same requests, and gets its answer."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.rpc.turn_service import NativeAttempt, TurnCall
-from flotta_storage.requests.guarantees import STRONG, demand
 from google.protobuf.message import Message
 
 from tests.harness.waiting import until
@@ -79,19 +78,19 @@ def some_reply(rng: random.Random, number: int, request: sp.Operation) -> sp.Rep
 
 
 def meant(request: sp.Operation) -> sp.Operation:
-    """What it asks a node for, whatever the attempt: the router leaves out what changes nothing."""
+    """What it asks a node for, whatever the attempt: a trace that gets no span changes nothing."""
     copy = sp.Operation.FromString(request.SerializeToString())
     copy.call = copy.deadline_ms = 0
-    if demand(copy.consistency, copy.read_mode, copy.max_staleness_ms, copy.session_revision) is STRONG:
-        for field in ("consistency", "read_mode", "max_staleness_ms", "session_revision"):
-            copy.ClearField(field)  # type: ignore[arg-type]
+    if copy.consistency == gw.STRONG:  # a session's read, after the number of shards has changed
+        copy.consistency = gw.CONSISTENCY_UNSPECIFIED
+        copy.max_staleness_ms = 0
     trace = trace_context.parse(copy.traceparent)
     if trace is None or not trace.sampled:  # it gets no span
         copy.traceparent = copy.tracestate = ""
     return copy
 
 
-async def test_router_and_python_agree_on_requests(cluster: Cluster) -> None:
+async def test_dispatcher_continues_the_routers_requests(cluster: Cluster) -> None:
     rng, routed = random.Random(20_261_223), Routed(cluster.current)
     gateway, batches = KvdbHandlers(cluster.door()), KvHandlers(cluster.door())
     taken = given_back = 0
@@ -156,7 +155,7 @@ def some_commit(rng: random.Random) -> txn_pb2.CommitRequest:
     return txn_pb2.CommitRequest(table=rng.choice(("", "default")), ctx=ctx, txn=txn)
 
 
-async def test_router_and_python_agree_on_commits(cluster: Cluster) -> None:
+async def test_dispatcher_continues_the_routers_commits(cluster: Cluster) -> None:
     rng, routed, service = random.Random(5), Routed(cluster.current), TransactionHandlers(cluster.door())
     taken = given_back = 0
     for number in range(1, 401):

@@ -10,13 +10,14 @@ from typing import Any
 import pytest
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.requests.request_checks import RequestLimits
-from flotta_cluster.requests.txn_checks import check_txn, first_key, point_keys
+from flotta_cluster.requests.txn_checks import point_keys
 from flotta_cluster.values import NUMBER_MAX
 from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_embedded.testing import SimEngine
 from flotta_native import run_simple_txn, simple_txn_keys
 from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, GetStep, PutStep, Step, Txn
 from flotta_replica.machine import Machine
+from flotta_runtime.checks.requests import check_txn
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
@@ -73,7 +74,7 @@ def history(seed: int, make_txn: Callable[[Random, int], Txn] = some_txn) -> lis
         for index in range(first, first + rng.randrange(1, 4)):
             txn, now_ms = make_txn(rng, index), now_ms + rng.randrange(2)
             request_id = rng.choice(("", f"id-{index}", f"id-{index - 1}"))
-            payload = txn_payload(now_ms, 0, first_key(txn), request_id, txn.SerializeToString(), version=2)
+            payload = txn_payload(now_ms, 0, next(point_keys(txn), b""), request_id, txn.SerializeToString(), version=2)
             entries.append(LogEntry(index, 2, EntryKind.NORMAL, payload))
         seen.append((list(machine.apply_many(entries)), notes[:], list(machine.view().scan(b"", None))))
         notes.clear()

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 from flotta_cluster.queue_rows import QueueKeys
-from flotta_cluster.requests.txn_checks import first_key
+from flotta_cluster.requests.txn_checks import point_keys
 from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_embedded.testing import SimEngine
 from flotta_proto.flotta.take_entry_pb2 import MarkerMove, TakeEntry
@@ -114,7 +114,7 @@ class Workload:
         if self._rarely():
             txn.success.add(put={"key": FOREIGN.ready("1")})
         epoch = rng.choice((0, 2)) if self._rarely() else 1
-        return txn_payload(self._now_ms, epoch, first_key(txn), self._request_id(), txn.SerializeToString())
+        return txn_payload(self._now_ms, epoch, next(point_keys(txn), b""), self._request_id(), txn.SerializeToString())
 
     def _take(self) -> bytes:
         rng = self._rng

@@ -1,6 +1,10 @@
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
+from flotta_cluster.requests.request_limits import TTL_MS_MAX
+from flotta_proto.flotta.storage_pb2 import DELETE, PUT, Operation
 from flotta_storage.core import limits
 from flotta_storage.core.rows import RowHeader, encode_row, header_of, value_of
 from flotta_storage.core.shard_state import decode_state, encode_state, new_shard_state
@@ -140,14 +144,18 @@ def test_shard_state_round_trips_and_invalid_states_are_refused() -> None:
 
 def test_limits_name_the_field_and_the_limit() -> None:
     small = limits.Limits(value_bytes_max=10)
+
+    def check_write(kind: Any, value_bytes: int = 0, **fields: Any) -> limits.Refusal | None:
+        return limits.check_write(Operation(kind=kind, **fields), value_bytes, small)
+
     assert limits.check_key(b"k" * 1024) is None
-    assert limits.check_value(b"v" * 10, small) is None
+    assert check_write(PUT, 10) is None
     empty = limits.check_key(b"")
     long = limits.check_key(b"k" * 1025)
-    big = limits.check_value(b"v" * 11, small)
-    both = limits.check_conditions(0, 1, True, "")
-    request = limits.check_conditions(0, 0, False, "é" * 129)
-    ttl = limits.check_conditions(limits.TTL_MS_MAX + 1, 0, False, "")
+    big = check_write(PUT, 11)
+    both = check_write(PUT, if_version_equals=1, if_not_exists=True)
+    request = check_write(PUT, request_id="é" * 129)
+    ttl = check_write(PUT, ttl_ms=TTL_MS_MAX + 1)
     assert empty and empty.field == "key"
     assert long and long.message == "key has 1025 bytes, the limit is 1024"
     assert big and big.too_large and big.message == "value has 11 bytes, the limit is 10"
@@ -157,10 +165,10 @@ def test_limits_name_the_field_and_the_limit() -> None:
     assert [
         refusal.field
         for refusal in (
-            limits.check_delete(1, False, b""),
-            limits.check_delete(0, True, b""),
-            limits.check_delete(0, False, b"v"),
+            check_write(DELETE, ttl_ms=1),
+            check_write(DELETE, if_not_exists=True),
+            check_write(DELETE, 1),
         )
         if refusal
     ] == ["ttl_ms", "if_not_exists", "value"]
-    assert limits.check_delete(0, False, b"") is None
+    assert check_write(DELETE) is None

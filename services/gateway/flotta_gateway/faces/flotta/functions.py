@@ -17,7 +17,7 @@ from flotta_cluster.errors import InvalidArgument, KvCode, duplicate_index
 from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts
 from flotta_cluster.requests.call_many_results import CallManyResults
 from flotta_cluster.requests.node_requests import add_trace
-from flotta_cluster.requests.request_checks import RequestLimits, check_batch, check_context, check_size
+from flotta_cluster.requests.request_checks import RequestLimits, check_batch, check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_cluster.retry import AttemptHistory, Failure, Fate, final_answer
 from flotta_cluster.wire import field_head
@@ -26,6 +26,7 @@ from flotta_proto.flotta import txn_pb2
 from flotta_proto.flotta.storage_pb2 import CALL, CALL_MANY, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import CallManyRequest, CallManyResponse, CallRequest, CallResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.checks.requests import check_context
 
 from flotta_gateway.dispatch.call import Caller, GatewayCall, Respond
 from flotta_gateway.dispatch.node_call import RequestCalls

@@ -14,13 +14,13 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.indexes.definitions import check_index_name, has_extended_fields
 from flotta_cluster.indexes.queries import set_range
 from flotta_cluster.permissions import Right
-from flotta_cluster.requests.request_checks import check_context
 from flotta_cluster.shard_map import TableRoutes
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.indexes_pb2_grpc import IndexesServicer, IndexesStub, IndexQueriesServicer
 from flotta_proto.flotta.kv_pb2 import ScanResponse
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.checks.requests import check_context
 
 from flotta_gateway.core.index_positions import add_heads, extract
 from flotta_gateway.core.missing import MissingIndex

@@ -7,13 +7,14 @@ from typing import Any
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE, QueueKeys, queue_name_fault
 from flotta_cluster.requests.node_requests import add_trace
-from flotta_cluster.requests.request_checks import RequestLimits, check_context
+from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.retry import Failure, status_of
 from flotta_proto.flotta import job_groups_pb2
 from flotta_proto.flotta.job_groups_pb2 import PositionRequest, PositionResponse
 from flotta_proto.flotta.queue_stats_pb2 import ListQueuesRequest, ListQueuesResponse
 from flotta_proto.flotta.storage_pb2 import QUEUE_STATS, Operation, Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.checks.requests import check_context
 
 from flotta_gateway.dispatch.call import Caller, GatewayCall, Respond
 from flotta_gateway.dispatch.node_call import RequestCalls

@@ -12,12 +12,13 @@ from flotta_cluster.hashing import table_of
 from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE, QueueKeys
 from flotta_cluster.requests.node_requests import add_trace
 from flotta_cluster.requests.queue_checks import check_take
-from flotta_cluster.requests.request_checks import RequestLimits, check_context
+from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.retry import failure_of_error
 from flotta_proto.flotta import queues_pb2
 from flotta_proto.flotta.queues_pb2 import TakeRequest, TakeResponse
 from flotta_proto.flotta.storage_pb2 import TAKE, Operation, Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.checks.requests import check_context
 from flotta_runtime.rpc.turn_service import Replier, TurnCall
 from flotta_runtime.security.credentials import ALL_ALLOWED
 

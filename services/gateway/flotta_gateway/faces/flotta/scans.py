@@ -10,11 +10,11 @@ from typing import Any
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.node_requests import add_trace
-from flotta_cluster.requests.request_checks import check_scan_options
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.storage_pb2 import Operation
 from flotta_proto.kvdb.gateway_pb2 import READ_YOUR_WRITES
+from flotta_runtime.checks.requests import check_scan_options
 from flotta_runtime.rpc.turn_service import was_routed
 
 from flotta_gateway.core.routing import make_strong

@@ -3,20 +3,21 @@ well."""
 
 from __future__ import annotations
 
-from typing import Any, cast
+from typing import Any
 
+from flotta_cluster.errors import ServiceError
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.requests import txn_checks
 from flotta_cluster.requests.node_requests import add_trace
-from flotta_cluster.requests.request_checks import RequestLimits, check_context
+from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.retry import Failure, status_of
 from flotta_proto.flotta import txn_pb2
 from flotta_proto.flotta.queues_pb2 import TakeRequest, TakeResponse
-from flotta_proto.flotta.storage_pb2 import READ_TXN, TXN, Operation, OperationKind, Reply
+from flotta_proto.flotta.storage_pb2 import TXN, Operation
 from flotta_proto.flotta.txn_pb2 import CallRequest, CallResponse, CommitRequest, CommitResponse
-from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.checks.requests import CheckedTxn, check_context, check_txn
 
 from flotta_gateway.dispatch.call import Caller, GatewayCall, Respond
+from flotta_gateway.dispatch.kv_call import RESPONSES
 from flotta_gateway.dispatch.node_call import RequestCalls
 from flotta_gateway.faces.flotta.named_tables import checked
 from flotta_gateway.native_handlers import TableHandlers, methods_of
@@ -47,17 +48,24 @@ class TxnCall(RequestCall):
     response = CommitResponse
     fails_fast = True
 
-    def __init__(self, request: CommitRequest, deadline_ms: float, done: Respond) -> None:
-        kind = TXN if txn_checks.writes_rows(request.txn) else READ_TXN
-        super().__init__(kind, txn_checks.first_key(request.txn), deadline_ms, _response, done)
+    def __init__(self, request: CommitRequest, limits: RequestLimits, deadline_ms: float, done: Respond) -> None:
+        super().__init__(TXN, b"", deadline_ms, RESPONSES[TXN], done)
         self._request: CommitRequest = request
+        self._txn: CheckedTxn | ServiceError
+        try:
+            self._txn = txn = check_txn(request.txn, limits)
+        except ServiceError as error:
+            self._txn = error  # the dispatcher counts the refusal, and makes its response
+        else:
+            self.kind = txn.kind
+            self.key = txn.first_key
 
     def to_node_request(self, limits: RequestLimits) -> Operation:
         request = self._request
-        txn_checks.check_txn(request.txn, limits)
-        kind = cast("OperationKind.ValueType", self.kind)
-        value = request.txn.SerializeToString()
-        node_request = Operation(kind=kind, key=self.key, value=value, request_id=request.ctx.request_id)
+        txn = self._txn
+        if isinstance(txn, ServiceError):
+            raise txn
+        node_request = Operation(kind=txn.kind, key=self.key, value=txn.serialised, request_id=request.ctx.request_id)
         node_request.ticket = request.ticket
         if request.HasField("ctx"):
             check_context(request.ctx)
@@ -71,14 +79,6 @@ class TransactionHandlers(TableHandlers):
     methods = methods_of(txn_pb2.DESCRIPTOR, "Transactions", "Commit")
 
     def calls(self, method: int, request: Any, size: int, deadline_ms: float, done: Respond) -> RequestCalls:
-        call = TxnCall(request, deadline_ms, done)
+        call = TxnCall(request, RequestLimits(self._gateway.settings.value_bytes_max), deadline_ms, done)
         call.table = checked(request.table or DEFAULT_TABLE)
         return (call,), (call,)
-
-
-def _response(_key: bytes, reply: Reply, shard_count: int) -> bytes:
-    """The response to a commit. Serialised parts of a message, put together, are the whole message."""
-    head = CommitResponse(
-        status=Status(code=Status.OK, shard_id=reply.shard_id), shard_count=shard_count, time_ms=reply.time_ms
-    )
-    return head.SerializeToString() + reply.value

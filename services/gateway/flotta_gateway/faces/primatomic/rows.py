@@ -7,10 +7,10 @@ from typing import Final
 
 from flotta_cluster.requests.node_requests import KeyRequest
 from flotta_cluster.requests.request_checks import RequestLimits
-from flotta_cluster.requests.txn_checks import check_txn
 from flotta_proto.flotta.storage_pb2 import GET, READ_TXN, TXN, Operation
 from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, Txn
 from flotta_proto.kvdb import gateway_pb2 as kv
+from flotta_runtime.checks.requests import check_txn
 
 from flotta_gateway.core.scans import PagePlan
 from flotta_gateway.dispatch.call import UNNAMED_CALLER, Respond
@@ -84,8 +84,8 @@ class NamespaceRows:
     ) -> CommitResponse:
         """The result of a transaction. `key` is any of its keys. For ten minutes, retries with its `request_id` get the
         first result."""
-        check_txn(txn, RequestLimits(value_bytes_max=self._gateway.settings.value_bytes_max))
-        write = Operation(kind=TXN, key=key, value=txn.SerializeToString(), request_id=request_id)
+        checked = check_txn(txn, RequestLimits(value_bytes_max=self._gateway.settings.value_bytes_max))
+        write = Operation(kind=TXN, key=key, value=checked.serialised, request_id=request_id)
         return CommitResponse.FromString((await reply_to(self._gateway.dispatcher, table, write, deadline_ms)).value)
 
     async def list(

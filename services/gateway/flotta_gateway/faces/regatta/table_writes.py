@@ -7,13 +7,15 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Final
 
-from flotta_cluster.errors import KvCode, PreconditionFailed
-from flotta_cluster.requests.txn_checks import first_key, writes_rows
+from flotta_cluster.errors import KvCode, PreconditionFailed, ServiceError
+from flotta_cluster.requests.request_checks import RequestLimits
+from flotta_cluster.retry import failure_of_error
 from flotta_proto.flotta import txn_pb2 as flotta
-from flotta_proto.flotta.storage_pb2 import PUT, READ_TXN, TXN, Operation, Reply, ScanRange
+from flotta_proto.flotta.storage_pb2 import PUT, Operation, Reply, ScanRange
 from flotta_proto.kvdb.gateway_pb2 import KeyValue as StoredRow
 from flotta_proto.regatta import regatta_pb2 as pb
 from flotta_proto.regatta.mvcc_pb2 import Compare, KeyValue, RequestOp, ResponseOp
+from flotta_runtime.checks.requests import CheckedTxn, check_txn
 
 from flotta_gateway.core.scans import PagePlan
 from flotta_gateway.dispatch.node_call import RequestFailed, reply_to
@@ -90,8 +92,10 @@ class TableWriter:
         )
         if not txn.compares and not txn.success and not txn.failure:
             return pb.TxnResponse(header=self._access.header(table), succeeded=True)
-        reply, answer = await self._commit_or_raise(table, first_key(txn), txn, deadline_ms)
-        writes = writes_rows(txn)
+        with armada_errors():
+            checked = _checked(txn)
+            reply, answer = await self._send(table, checked.first_key, checked, deadline_ms)
+        writes = checked.writes
         response = pb.TxnResponse(
             header=self._access.header(table, reply.revision if writes else 0), succeeded=answer.succeeded
         )
@@ -112,8 +116,12 @@ class TableWriter:
     async def _commit(
         self, table: str, key: bytes, txn: flotta.Txn, deadline_ms: float
     ) -> tuple[Reply, flotta.CommitResponse]:
-        kind = TXN if writes_rows(txn) else READ_TXN
-        node_request = Operation(kind=kind, key=key, value=txn.SerializeToString())
+        return await self._send(table, key, _checked(txn), deadline_ms)
+
+    async def _send(
+        self, table: str, key: bytes, txn: CheckedTxn, deadline_ms: float
+    ) -> tuple[Reply, flotta.CommitResponse]:
+        node_request = Operation(kind=txn.kind, key=key, value=txn.serialised)
         reply = await reply_to(self._gateway.dispatcher, table, node_request, deadline_ms)
         return reply, flotta.CommitResponse.FromString(reply.value)
 
@@ -165,6 +173,14 @@ class TableWriter:
 
 def _armada_row(row: StoredRow) -> KeyValue:
     return KeyValue(key=row.key, value=row.value)
+
+
+def _checked(txn: flotta.Txn) -> CheckedTxn:
+    """Raises RequestFailed, as for a storage node's refusal."""
+    try:
+        return check_txn(txn, RequestLimits())
+    except ServiceError as error:
+        raise RequestFailed(failure_of_error(error)) from error
 
 
 def _compare(given: Compare) -> flotta.Compare:

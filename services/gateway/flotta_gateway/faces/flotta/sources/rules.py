@@ -15,12 +15,13 @@ from typing import Final, TypeVar
 
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.requests.request_checks import RequestLimits, check_batch, check_value_size
-from flotta_cluster.requests.txn_checks import check_label, check_txn, key_ranges, point_keys
+from flotta_cluster.requests.txn_checks import key_ranges, point_keys
 from flotta_cluster.tables.namespace_rows import HELD_BOUNDS, LOCK_BOUNDS
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.locks_pb2 import StoredClaim
 from flotta_proto.flotta.txn_pb2 import CallManyRequest, Compare, Txn
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
+from flotta_runtime.checks.requests import check_label, check_txn
 from google.protobuf.message import DecodeError, Message
 
 from flotta_gateway.settings import GatewaySettings
