@@ -66,10 +66,11 @@ __all__ = [
     "Membership",
     "NodeScan",
     "Page",
-    "PageRefused",
     "Polled",
     "Quota",
     "RaftHost",
+    "Refused",
+    "RequestRules",
     "RowStream",
     "RpcPeer",
     "RpcServer",
@@ -389,16 +390,13 @@ class _Chunk(Protocol):
     def stream_rest(self, place: int, cut: bytes, /) -> _Rows:
         """The keys of the scan from the tail at which a count by blocks has ended early."""
 
-class PageRefused(Exception):
-    """Its arguments are the name of the reason, and for a limit the field, its size and that limit."""
-
 @final
 class Page:
     """A page of a scan or a query, without I/O. The router drives the same object for its attempt."""
 
     def __new__(cls, scan: bytes, range: bytes, index_id: int, rows_max: int, bytes_max: int) -> Page:
         """From a `ScanRequest`, and a `QueryRange` that is empty or replaces its bounds. `index_id` 0: the range is one
-        of keys. The request may ask for at most `rows_max` and `bytes_max`. Raises PageRefused."""
+        of keys. The request may ask for at most `rows_max` and `bytes_max`. Raises Refused."""
     @property
     def kind(self) -> Any:
         """The `OperationKind` of its request to a shard."""
@@ -415,7 +413,7 @@ class Page:
         """From `ScanPart`s that cover each key once: the sort key and `KeyValue` of each row, the count, the rest, and
         what is `Missing`. ValueError if a part is malformed."""
     def response(self, parts: Sequence[bytes]) -> bytes:
-        """Like `merge`, as a `ScanResponse`. Raises PageRefused if the token is of another table than the parts."""
+        """Like `merge`, as a `ScanResponse`. Raises Refused if the token is of another table than the parts."""
 
 @final
 class ScanReader:

@@ -15,11 +15,7 @@ pub struct ReadOptions {
 }
 
 impl ReadOptions {
-    pub fn read(message: &[u8]) -> Option<ReadOptions> {
-        ReadOptions::checked(message, false).ok()
-    }
-
-    pub fn checked(message: &[u8], is_scan: bool) -> Checked<ReadOptions> {
+    pub fn read(message: &[u8], is_scan: bool) -> Checked<ReadOptions> {
         let numbers = [
             read_options::CONSISTENCY,
             read_options::READ_MODE,
@@ -145,7 +141,7 @@ mod tests {
     }
 
     fn read(fields: &[(u64, u64)]) -> Option<ReadOptions> {
-        ReadOptions::read(&numbers(fields))
+        ReadOptions::read(&numbers(fields), false).ok()
     }
 
     fn write(fields: &[(u64, u64)], is_delete: bool) -> Option<WriteOptions> {
@@ -208,7 +204,7 @@ mod tests {
         for fields in [&[(3, 1)][..], &[(5, 1)]] {
             assert_eq!(write(fields, true), None, "{fields:?}");
         }
-        assert_eq!(ReadOptions::read(b"\x0a\x01x"), None);
+        assert_eq!(ReadOptions::read(b"\x0a\x01x", false).ok(), None);
         assert_eq!(WriteOptions::read(b"\x0a\x01x", false, true).ok(), None);
     }
 }

@@ -9,8 +9,9 @@
 //! throughout, once and in order.
 
 use super::page_token::Tokens;
+use super::refusal::{Checked, Rule};
 use super::request::Kind;
-use super::scan_request::{require, PageLimits, QueryRange, Reason, Refusal, ScanRequest};
+use super::scan_request::{PageLimits, QueryRange, ScanRequest};
 use crate::hash::tag;
 use crate::kv::scan::after_prefix;
 use crate::limits::{ALL_ROWS, COUNT_ROWS, PAGE_BYTES_DEFAULT, ROWS_DEFAULT, SHARE_BYTES_MIN};
@@ -63,7 +64,7 @@ pub type ShardRead<'a> = (&'a [u8], u64, u64);
 
 impl Page {
     /// With the default `query`, the scan gives the range.
-    pub fn new(scan: &ScanRequest<'_>, query: &QueryRange<'_>, limits: PageLimits) -> Result<Page, Refusal> {
+    pub fn new(scan: &ScanRequest<'_>, query: &QueryRange<'_>, limits: PageLimits) -> Checked<Page> {
         let is_query = query.index_id != 0;
         scan.check(limits, is_query)?;
         let bounds = [scan.prefix, scan.start.max(query.start), scan.end.max(query.end)];
@@ -78,7 +79,7 @@ impl Page {
             is_inside
         };
         if !scan.token.is_empty() {
-            require(narrow(tokens.read(scan.token)?), Reason::TokenOutsideRange)?;
+            Rule::TokenOutsideRange.require("page_token", narrow(tokens.read(scan.token)?))?;
             // the checksum is no signature
         }
         if let Some(bound) = scan.seek.filter(|bound| !bound.is_empty()) {
@@ -192,7 +193,7 @@ impl Page {
         merged: &Merged<'_>,
         chunks: &[Chunk<'_>],
         shards: &[ShardRead<'_>],
-    ) -> Result<(), Refusal> {
+    ) -> Checked {
         put_message(out, scan_response::STATUS, [(status::CODE, Value::Number(code::OK))]);
         for (_, entry) in &merged.rows {
             put_head(out, scan_response::ENTRIES, entry.len());
@@ -221,8 +222,8 @@ impl Page {
 }
 
 /// The bounds of the keys in [start, end) that begin with the prefix. An empty end is no end.
-fn bounds_of([prefix, start, end]: [&[u8]; 3]) -> Result<(Vec<u8>, Vec<u8>), Refusal> {
-    require(end.is_empty() || start <= end, Reason::StartAfterEnd)?;
+fn bounds_of([prefix, start, end]: [&[u8]; 3]) -> Checked<(Vec<u8>, Vec<u8>)> {
+    Rule::StartAfterEnd.require("start", end.is_empty() || start <= end)?;
     let after = after_prefix(prefix);
     let is_prefix_end = end.is_empty() || (!after.is_empty() && &after[..] < end);
     Ok((start.max(prefix).to_vec(), if is_prefix_end { after } else { end.to_vec() }))

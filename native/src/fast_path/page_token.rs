@@ -3,7 +3,8 @@
 //! A token is a head, a version, a checksum and the next bound. Version 2 has the table's id and its length before the
 //! bound. Invariant: a token is valid only for the same range of the same table or index, in the same direction.
 
-use super::scan_request::{bound_bytes_max, require, QueryRange, Reason, Refusal};
+use super::refusal::{Checked, Rule};
+use super::scan_request::{bound_bytes_max, QueryRange};
 
 #[derive(Debug)]
 pub struct Tokens {
@@ -32,18 +33,19 @@ impl Tokens {
     }
 
     /// The bound in the request's token.
-    pub fn read<'a>(&mut self, token: &'a [u8]) -> Result<&'a [u8], Refusal> {
+    pub fn read<'a>(&mut self, token: &'a [u8]) -> Checked<&'a [u8]> {
         let token = token.strip_prefix(&self.head[..]).filter(|token| !token.is_empty());
-        let token = token.ok_or(Reason::TokenOfOtherQuery)?;
-        let ([version, sum @ ..], rest) = token.split_first_chunk::<5>().ok_or(Reason::CorruptToken)?;
+        let token = token.ok_or(Rule::TokenOfOtherQuery.of("page_token"))?;
+        let ([version, sum @ ..], rest) =
+            token.split_first_chunk::<5>().ok_or(Rule::CorruptToken.of("page_token"))?;
         let parts = match (version, rest) {
             (1, _) => Some((&b""[..], rest)),
             (2, [length @ 1..=255, rest @ ..]) => rest.split_at_checked(usize::from(*length)),
             _ => None,
         };
-        let (table, bound) = parts.ok_or(Reason::CorruptToken)?;
+        let (table, bound) = parts.ok_or(Rule::CorruptToken.of("page_token"))?;
         let is_bound = (1..=bound_bytes_max(!self.head.is_empty())).contains(&bound.len());
-        require(is_bound && *sum == checksum(&self.identity, rest), Reason::CorruptToken)?;
+        Rule::CorruptToken.require("page_token", is_bound && *sum == checksum(&self.identity, rest))?;
         self.table = Some(table.to_vec());
         Ok(bound)
     }
@@ -54,9 +56,9 @@ impl Tokens {
 
     /// The token for the rows from `bound` on, of the table that has this shard. Empty after the last page. A table may
     /// be dropped between two pages, and another one created with the same name.
-    pub fn next(&self, shard_id: &[u8], bound: &[u8]) -> Result<Vec<u8>, Refusal> {
+    pub fn next(&self, shard_id: &[u8], bound: &[u8]) -> Checked<Vec<u8>> {
         let table = table_of(shard_id);
-        require(self.table.as_ref().is_none_or(|id| id == table), Reason::TokenOfOtherTable)?;
+        Rule::TokenOfOtherTable.require("page_token", self.table.as_ref().is_none_or(|id| id == table))?;
         let (version, rest) = match (table, bound) {
             (_, []) => return Ok(Vec::new()),
             ([], _) => (1, bound.to_vec()),

@@ -35,6 +35,16 @@ pub enum Rule {
     NeedsKeysOnly,
     TooManyHeads,
     InvalidHeads,
+    AboveLimit,
+    BoundsInQuery,
+    StartAfterEnd,
+    KeysOfCount,
+    NeedsCountOnly,
+    SkipWithCountLimit,
+    CorruptToken,
+    TokenOfOtherQuery,
+    TokenOfOtherTable,
+    TokenOutsideRange,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,9 +59,13 @@ pub struct Refusal {
 
 pub type Checked<T = ()> = Result<T, Refusal>;
 
-pub const ENCODING: Refusal = Refusal { rule: Rule::Encoding, item: None, field: "", size: 0, limit: 0 };
+pub const ENCODING: Refusal = Rule::Encoding.of("");
 
 impl Rule {
+    pub const fn of(self, field: &'static str) -> Refusal {
+        Refusal { rule: self, item: None, field, size: 0, limit: 0 }
+    }
+
     pub fn require(self, field: &'static str, holds: bool) -> Checked {
         self.require_with(field, holds, 0, 0)
     }
@@ -71,6 +85,6 @@ impl Rule {
             return Ok(());
         }
         let [size, limit] = [size, limit].map(|number| number.try_into().unwrap_or(u64::MAX));
-        Err(Refusal { rule: self, item: None, field, size, limit })
+        Err(Refusal { size, limit, ..self.of(field) })
     }
 }

@@ -278,7 +278,7 @@ impl<'a> Request<'a> {
         let Context { request_id, caller, trace } = Context::checked(context.bytes()?)?;
         let request = Request { kind, key, caller, trace, ..Request::default() };
         if kind == Kind::Get {
-            let read = ReadOptions::checked(options.bytes()?, false)?;
+            let read = ReadOptions::read(options.bytes()?, false)?;
             return Ok(Request { read, head_only: own.flag()?, ..request });
         }
         let value = own.bytes()?;

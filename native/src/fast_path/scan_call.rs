@@ -8,7 +8,7 @@ use super::request::{read_named, Kind, Limits, Method, Request, DEFAULT_TABLE};
 use super::routes::Table;
 use super::scan_request::{PageLimits, QueryRange, ScanRequest};
 use crate::proto::{once, Fields, Value};
-use crate::schema::{query_request, read_options, scan_request, table_scan};
+use crate::schema::{query_request, scan_request, table_scan};
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -66,18 +66,12 @@ pub fn read_scan<'a>(
     };
     let scan = ScanRequest::read(scan)?;
     let Context { caller, trace, .. } = Context::read(scan.context)?;
-    let has_session =
-        Fields(scan.options).flatten().any(|(number, _)| number >= read_options::SESSION_REVISION);
     // Skipping takes several rounds.
-    if has_session
-        || scan.skip > 0
-        || page_limits.rows_max == 0
-        || (limits.has_spans && !trace.parent.is_empty())
-    {
+    if scan.skip > 0 || page_limits.rows_max == 0 || (limits.has_spans && !trace.parent.is_empty()) {
         return None;
     }
     let page = Page::new(&scan, &query, page_limits).ok().filter(|page| !page.is_empty)?;
-    let read = ReadOptions::read(scan.options)?;
+    let read = ReadOptions::read(scan.options, true).ok()?;
     let merged_kind = if query.heads.is_empty() { Kind::ScanShards } else { Kind::ScanShardsExtended };
     Some((table, page, Request { kind: merged_kind, caller, trace, read, ..Request::default() }))
 }

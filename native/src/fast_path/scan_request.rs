@@ -1,37 +1,9 @@
 //! Reads and checks a `flotta.kv.v1.ScanRequest`, and the `flotta.indexes.v1.QueryRange` that may replace its bounds.
 
+use super::refusal::{Checked, Rule};
 use crate::limits::{KEY_BYTES_MAX, POSITION_BYTES_MAX};
 use crate::proto::{once, Fields};
 use crate::schema::{query_range, scan_request};
-
-#[derive(Debug)]
-pub enum Reason {
-    Malformed,
-    TooLong,
-    AboveLimit,
-    BoundsInQuery,
-    StartAfterEnd,
-    KeysOfCount,
-    NeedsCountOnly,
-    SkipWithCountLimit,
-    CorruptToken,
-    TokenOfOtherQuery,
-    TokenOfOtherTable,
-    TokenOutsideRange,
-}
-
-/// Why a request gets no page: the reason, and for a limit the field, its size and that limit.
-pub struct Refusal(pub Reason, pub &'static str, pub u64, pub u64);
-
-impl From<Reason> for Refusal {
-    fn from(reason: Reason) -> Self {
-        Refusal(reason, "", 0, 0)
-    }
-}
-
-pub fn require(is_met: bool, reason: Reason) -> Result<(), Refusal> {
-    is_met.then_some(()).ok_or(reason.into())
-}
 
 /// The most that a request may ask of one page.
 #[derive(Debug, Default, Clone, Copy)]
@@ -90,22 +62,19 @@ impl<'a> ScanRequest<'a> {
         Some(scan)
     }
 
-    pub fn check(&self, limits: PageLimits, is_query: bool) -> Result<(), Refusal> {
-        let length = |name, bytes: &[u8], max| Refusal(Reason::TooLong, name, bytes.len() as u64, max as u64);
-        let sizes = [
-            length("prefix", self.prefix, KEY_BYTES_MAX),
-            length("start", self.start, KEY_BYTES_MAX),
-            length("end", self.end, KEY_BYTES_MAX),
-            Refusal(Reason::AboveLimit, "limit", self.rows, limits.rows_max),
-            Refusal(Reason::AboveLimit, "limit_bytes", self.bytes, limits.bytes_max),
-            length("seek", self.seek.unwrap_or_default(), bound_bytes_max(is_query)),
-        ];
-        let has_bounds = [self.prefix, self.start, self.end].iter().any(|bound| !bound.is_empty());
-        require(!(is_query && has_bounds), Reason::BoundsInQuery)?;
-        sizes.into_iter().find(|Refusal(_, _, size, limit)| size > limit).map_or(Ok(()), Err)?;
-        require(!(self.keys_only && self.count_only), Reason::KeysOfCount)?;
-        require(self.count_only || (self.count_limit == 0 && self.skip == 0), Reason::NeedsCountOnly)?;
-        require(self.count_limit == 0 || self.skip == 0, Reason::SkipWithCountLimit)
+    pub fn check(&self, limits: PageLimits, is_query: bool) -> Checked {
+        let bounds = [("prefix", self.prefix), ("start", self.start), ("end", self.end)];
+        Rule::BoundsInQuery.require("scan", !is_query || bounds.iter().all(|(_, bound)| bound.is_empty()))?;
+        for (name, bound) in bounds {
+            Rule::TooLong.at_most(name, bound.len(), KEY_BYTES_MAX)?;
+        }
+        Rule::AboveLimit.at_most("limit", self.rows, limits.rows_max)?;
+        Rule::AboveLimit.at_most("limit_bytes", self.bytes, limits.bytes_max)?;
+        Rule::TooLong.at_most("seek", self.seek.unwrap_or_default().len(), bound_bytes_max(is_query))?;
+        Rule::KeysOfCount.require("keys_only", !(self.keys_only && self.count_only))?;
+        Rule::NeedsCountOnly
+            .require("count_limit", self.count_only || (self.count_limit == 0 && self.skip == 0))?;
+        Rule::SkipWithCountLimit.require("count_limit", self.count_limit == 0 || self.skip == 0)
     }
 }
 

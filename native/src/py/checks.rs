@@ -48,7 +48,7 @@ impl RequestRules {
     #[staticmethod]
     fn check_context(context: &[u8], scan_options: &[u8]) -> PyResult<()> {
         Context::checked(context)?;
-        Ok(ReadOptions::checked(scan_options, true).map(drop)?)
+        Ok(ReadOptions::read(scan_options, true).map(drop)?)
     }
 
     #[staticmethod]

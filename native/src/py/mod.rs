@@ -149,7 +149,6 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<scan_tally::ScanTally>()?;
     module.add_class::<node_scan::NodeScan>()?;
     module.add_class::<page::Page>()?;
-    module.add("PageRefused", module.py().get_type::<page::PageRefused>())?;
     module.add_class::<scan_reader::ScanReader>()?;
     module.add_class::<block_counts::BlockCounts>()?;
     module.add_class::<checks::RequestRules>()?;

@@ -2,18 +2,11 @@
 
 use super::row_streams::Bytes;
 use crate::fast_path::page::{self, Chunk, Merged};
-use crate::fast_path::scan_request::{PageLimits, QueryRange, Reason, Refusal, ScanRequest};
-use pyo3::exceptions::{PyException, PyValueError};
+use crate::fast_path::refusal::ENCODING;
+use crate::fast_path::scan_request::{PageLimits, QueryRange, ScanRequest};
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-
-pyo3::create_exception!(flotta_native, PageRefused, PyException, "The request for a page is invalid.");
-
-impl From<Refusal> for PyErr {
-    fn from(Refusal(reason, field, size, limit): Refusal) -> Self {
-        PageRefused::new_err((format!("{reason:?}"), field, size, limit))
-    }
-}
 
 /// The fields of `Merged`.
 type PyMerged<'py> = (Vec<(Bytes<'py>, Bytes<'py>)>, u64, Vec<u8>, u8);
@@ -26,7 +19,7 @@ impl Page {
     #[new]
     fn new(scan: &[u8], range: &[u8], index_id: u64, rows_max: u64, bytes_max: u64) -> PyResult<Self> {
         let read = ScanRequest::read(scan).zip(QueryRange::read(range, index_id));
-        let (scan, range) = read.ok_or(Refusal::from(Reason::Malformed))?;
+        let (scan, range) = read.ok_or(ENCODING)?;
         Ok(Page(page::Page::new(&scan, &range, PageLimits { rows_max, bytes_max })?))
     }
 

@@ -43,6 +43,21 @@ SENTENCES: Final = {
     "NeedsKeysOnly": "{field} needs scan.keys_only",
     "TooManyHeads": "{field} needs scan.index_id, and the limit is {limit} heads",
     "InvalidHeads": "{field} must ascend, each with the same number of key parts in at most {limit} bytes",
+    "AboveLimit": "{field} is {size}; the limit is {limit}, and more pages follow",
+    "BoundsInQuery": "scan must have no prefix, start or end: use those of the query",
+    "StartAfterEnd": "start comes after end; the smaller key must come first, even in a reverse scan",
+    "KeysOfCount": "keys_only and count_only are mutually exclusive",
+    "NeedsCountOnly": "count_limit and skip need count_only",
+    "SkipWithCountLimit": "count_limit and skip are mutually exclusive",
+    "CorruptToken": (
+        "page_token is corrupt or from another scan: send it with the prefix, start, end and reverse of the request "
+        "that returned it, or start over without it"
+    ),
+    "TokenOfOtherQuery": "page_token is corrupt or from another index or query: start over without it",
+    "TokenOfOtherTable": (
+        "page_token belongs to another table, or to an earlier one with this name: start over without it"
+    ),
+    "TokenOutsideRange": "page_token leads outside the range of this scan: start over without it",
 }
 """By rule."""
 _REASONS: Final = {

@@ -15,12 +15,12 @@ from enum import IntEnum
 from typing import Final, Self
 
 from flotta_cluster.cluster_limits import SHARDS_MAX
-from flotta_cluster.error_info import ErrorInfo, ErrorReason
-from flotta_cluster.errors import InvalidArgument
-from flotta_native import Page, PageRefused
+from flotta_cluster.errors import ServiceError
+from flotta_native import Page, Refused
 from flotta_proto.flotta.indexes_pb2 import QueryRange
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
+from flotta_runtime.checks.refusals import BrokenRule
 
 ROWS_DEFAULT: Final = 1_000
 PAGE_BYTES_DEFAULT: Final = 1 << 20
@@ -29,24 +29,6 @@ ALL_ROWS: Final = 1 << 62  # more than any table has
 SHARE_BYTES_MIN: Final = 64 << 10
 SHARD_HEADROOM: Final = 4  # times its share of a page's bytes; the rows of one shard vary more than those of a node
 
-_REFUSALS: Final = {
-    "Malformed": "the scan is malformed",
-    "AboveLimit": "{field} is {size}; the limit is {limit}, and more pages follow",
-    "BoundsInQuery": "scan must have no prefix, start or end: use those of the query",
-    "StartAfterEnd": "start comes after end; the smaller key must come first, even in a reverse scan",
-    "KeysOfCount": "keys_only and count_only are mutually exclusive",
-    "NeedsCountOnly": "count_limit and skip need count_only",
-    "SkipWithCountLimit": "count_limit and skip are mutually exclusive",
-    "CorruptToken": (
-        "page_token is corrupt or from another scan: send it with the prefix, start, end and reverse of the request "
-        "that returned it, or start over without it"
-    ),
-    "TokenOfOtherQuery": "page_token is corrupt or from another index or query: start over without it",
-    "TokenOfOtherTable": (
-        "page_token belongs to another table, or to an earlier one with this name: start over without it"
-    ),
-    "TokenOutsideRange": "page_token leads outside the range of this scan: start over without it",
-}
 
 Residue = tuple[int, int]
 """(index, count): the keys whose hash is `index` modulo `count`."""
@@ -89,8 +71,8 @@ class PagePlan:
         serialised_bounds = b"" if bounds is None else bounds.SerializeToString()
         try:
             self._page = Page(request.SerializeToString(), serialised_bounds, index_id, rows_max, bytes_max)
-        except PageRefused as refusal:
-            raise _invalid(*refusal.args) from None
+        except Refused as refusal:
+            raise _invalid(refusal) from None
         self.kind = self._page.kind
         self.tags = self._page.tags
         self.is_empty = self._page.is_empty
@@ -124,16 +106,15 @@ class PagePlan:
         """Raises InvalidArgument if the request's token is of another table than the page."""
         try:
             return ScanResponse.FromString(self._page.response([part.SerializeToString() for part in page.parts]))
-        except PageRefused as refusal:
-            raise _invalid(*refusal.args) from None
+        except Refused as refusal:
+            raise _invalid(refusal) from None
 
 
-def _invalid(reason: str, field: str, size: int, limit: int) -> InvalidArgument:
-    if reason != "TooLong":
-        return InvalidArgument(_REFUSALS[reason].format(field=field, size=size, limit=limit))
-    subject = "seek, the position of a cursor," if field == "seek" else field
-    info = ErrorInfo(ErrorReason.TOO_LONG, field, size, limit)
-    return InvalidArgument(f"{subject} is {size} bytes long; the limit is {limit}", info)
+def _invalid(refused: Refused) -> ServiceError:
+    broken = BrokenRule.of(refused)
+    if broken.field == "seek":
+        return broken.error({"TooLong": "seek, the position of a cursor, is {size} bytes long; the limit is {limit}"})
+    return broken.error()
 
 
 def missing_residues(residues: Collection[Residue]) -> list[Residue] | None:
