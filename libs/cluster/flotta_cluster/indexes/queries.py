@@ -83,9 +83,10 @@ def ranges_of(index: IndexDefinition, query: QueryRequest) -> QueryRanges:
         paths = ", ".join(field.path for field in index.fields)
         bound = " and a bound for another" if has_bound else ""
         raise InvalidArgument(f"index {index.name} has the fields ({paths}), but got values for {count}{bound}")
-    if not has_bound and (head := _common_head(index, query)):
+    head = _common_head(index, query)
+    if head and not has_bound:
         return QueryRanges({b"": b""}, head, after_prefix(head))
-    heads = _heads(index, query)
+    heads = {head: b""} if head else _heads(index, query)
     start, end = _tail_bounds(index.fields[count], query) if has_bound else (b"", b"")
     merged = QueryRanges(heads, start, end)
     if query.any_of:
@@ -143,12 +144,15 @@ def set_prefix(query: QueryRequest, prefix: str) -> None:
 def _common_head(index: IndexDefinition, query: QueryRequest) -> bytes:
     """The only head of a query whose values are all `_COMMON_PARTS`. Empty for any other query."""
     parts = query.values[:]
-    for field, part in zip(index.fields, parts, strict=False):
-        pattern = _common_pattern(field.type)
-        if pattern is None or field.path == TAG or not pattern.fullmatch(part):
-            return b""
+    if not all(map(_is_common, index.fields, parts)):
+        return b""
     head = b"".join(parts)
     return b"" if query.any_of or len(head) > INDEXED_BYTES_MAX else head
+
+
+def _is_common(field: IndexField, part: bytes) -> bool:
+    pattern = _common_pattern(field.type)
+    return pattern is not None and field.path != TAG and pattern.fullmatch(part) is not None
 
 
 @cache
@@ -200,6 +204,8 @@ def _open_string(field: IndexField, part: bytes) -> bytes:
 
 
 def _part(field: IndexField, part: bytes, role: str) -> bytes:
+    if _is_common(field, part):
+        return part
     return encode_tag(tag) if (tag := _tag(field, part)) else part_for(field, part, role)
 
 

@@ -167,7 +167,10 @@ class _OpenView(ShardCall):
         self._is_strict = request.pause_ms > 0
 
     def accepts_backoff(self, failure: Failure) -> bool:
-        """The writers of other shards do not wait for one that is down. Following a leader hint takes one backoff."""
         if self._opening.is_abandoned:
             return False
-        return self.history.pauses == 1 if self._is_strict else super().accepts_backoff(failure)
+        if not self._is_strict:
+            return super().accepts_backoff(failure)
+        # The other shards have paused their writers, who must not wait for a shard that is down. So only the first
+        # backoff is accepted, which following a leader hint needs.
+        return self.history.pauses == 1
