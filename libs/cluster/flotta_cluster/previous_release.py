@@ -5,6 +5,8 @@ is named here, with its handlers and messages, and lists what it keeps for this 
 
 Smart clients of 0.10.0 send gets and writes to `flotta.storage.v1.Shards.Execute`, which backups also call. The method
 stays, but only those clients need it to accept writes.
+
+Its SDK reserves sooner if the response to a commit is `queued`. This release reads that field only after a `Reserve`.
 """
 
 from __future__ import annotations

@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import math
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -25,8 +24,9 @@ from flotta import (
     UnavailableError,
     outside_transaction,
 )
+from flotta._core.requests.attempts import Attempts
 from flotta._sync.commits import transactions
-from flotta._sync.scheduling.permit_queues import Permit, PermitQueue
+from flotta._sync.scheduling.permit_queues import Permit
 from flotta.bulk.undo_writes import UndoWriter
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
@@ -410,29 +410,28 @@ def test_a_caller_that_never_releases_its_permit_loses_it(client, name, monkeypa
 
     monkeypatch.setattr("flotta._sync.scheduling.permit_queues.PERMIT_S_MAX", 0.01)
     queues = client._calls.cluster.permit_queues
-    abandoned = Permit(queues, (name, b"n"), PermitQueue(1, 0))
-    abandoned.queue.writers.add(write.__code__)
-    at_once(1, lambda _: abandoned.wait(math.inf))
+    abandoned = Permit(queues, Attempts(60_000), write.__code__)
+    at_once(1, lambda _: abandoned.wait({(name, b"n"): 1}))
     client.table(name).transact(write)
     assert not queues
 
 
-def test_only_writers_of_the_conflicting_key_need_a_permit(client, name):
+def test_only_writers_of_the_updated_keys_need_a_permit(client, name):
     table, queues, seen = client.table(name, int), client._calls.cluster.permit_queues, []
     table.put_many({"config": 0, "own": 0, "hot": 0})
 
     def work(t):
-        seen.append(list(queues))
         t.get("config"), t.put("own", t.get("own").value + 1), t.put("hot", t.get("hot").value + 1)
-        if len(seen) < 4:
+        seen.append(list(queues))
+        if len(seen) == 1:
             with outside_transaction():
-                table.increment("config" if len(seen) == 1 else "hot")
+                table.increment("hot")
         else:
             at_once(1, lambda _: table.transact(lambda reader: reader.get("hot")))
-            assert len(queues[name, b"hot"].callers) == 1, "a reader has waited, and taken the permit away"
+            assert len(queues[name, b"hot"].holders) == 1, "a reader has waited, and taken the permit away"
 
     table.transact(work)
-    assert seen == [[], [], [], [(name, b"hot")]] and not queues
+    assert seen == [[], [(name, b"own"), (name, b"hot")]] and not queues
 
 
 def test_slow_response_does_not_advance_the_time_that_undo_uses(client, name, monkeypatch):

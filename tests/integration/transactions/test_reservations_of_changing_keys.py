@@ -44,9 +44,14 @@ async def last_requests(client, monkeypatch, keys_by_run, only_read=""):
     return requests
 
 
-async def test_unused_reservation_ends_before_the_commit_can_wait(client, monkeypatch):
+async def test_key_that_the_next_run_picks_first_is_reserved(client, monkeypatch):
     runs = [["key-0", "key-1"], ["key-2", "key-3"], ["key-4", "key-5"]]
-    assert (await last_requests(client, monkeypatch, runs))[:3] == [{"key-2", "key-3"}, "release", "commit"]
+    assert (await last_requests(client, monkeypatch, runs))[:2] == [{"key-4"}, "commit"]
+
+
+async def test_unused_reservation_ends_before_the_commit_can_wait(client, monkeypatch):
+    runs = [["key-0", "key-2"], ["key-2", "key-3"], ["key-4", "key-5"]]
+    assert (await last_requests(client, monkeypatch, runs))[:3] == [{"key-2", "key-4"}, "release", "commit"]
 
 
 async def test_only_the_key_of_every_run_is_reserved_and_is_kept(client, monkeypatch):

@@ -3,6 +3,7 @@
 import pytest
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX
+from flotta_consensus.api import Unknown
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
@@ -80,6 +81,61 @@ def test_gateway_that_retries_locked_decides_loses_its_locks(node, monkeypatch, 
     node.finish(attempt)
     node.cluster.wait(1_500)
     assert not open_parts and call.result().succeeded
+
+
+def test_commit_with_stale_reads_does_not_queue(node):
+    stale, reserved = new_key(0), new_key()
+    node.ask(pb.PUT, 0, key=stale, value=b"newer")
+    ticket, _ = reserve(node, puts(reserved))
+    call = begin(node, Txn(compares=reads(stale).compares, success=puts(reserved).success))
+    node.cluster.wait(300)
+    reserve(node, puts(reserved), 0, ticket)
+    assert (call.result().status.code, call.result().succeeded) == (Status.OK, False)
+
+
+@pytest.mark.parametrize("rival", [reads, puts])
+def test_lock_is_no_conflict_for_reads_that_still_hold(node, rival):
+    key, attempt = new_key(), node.attempt()
+    node.prepare(attempt, rival(key))
+    call = begin(node, Txn(compares=reads(key).compares, success=puts(key, new_key(0)).success))
+    node.cluster.wait(600)
+    assert not call.done()
+    node.finish(attempt)
+    node.cluster.wait(60)
+    assert call.result().succeeded
+
+
+def test_reservation_outlasts_the_wait_at_a_later_shard(node):
+    first, second = sorted((0, 1), key=lambda index: node.replica(index).group)
+    keys = [new_key(first), new_key(second)]
+    node.send(pb.RESERVE, second, puts(keys[1]), ticket=5, hold_ms=600)
+    node.cluster.wait(20)
+    call = begin(node, puts(*keys), "Reserve", ticket=7, hold_ms=200)
+    node.cluster.wait(20)
+    rival = node.send(pb.RESERVE, first, puts(keys[0]), ticket=9, hold_ms=1)
+    assert node.reply(rival, 700) is None and call.result().queued
+    assert node.reply(rival, 500).code == Status.OK
+
+
+def test_conflict_that_cannot_be_recorded_leaves_no_doubt(node, monkeypatch):
+    def time_out_at_home(self, group, payloads, done, timeout_ms, *plan):
+        if group == node.replica(0).group:
+            node.process.loop.call_later(timeout_ms / 1000, done, [Unknown("timeout")] * len(payloads))
+        else:
+            propose(self, group, payloads, done, timeout_ms, *plan)
+
+    stale, home = new_key(), new_key(0)
+    node.ask(pb.PUT, key=stale, value=b"newer")
+    assert commit(node, ("", puts(new_key(0), new_key()))).succeeded
+    reserve(node, puts(stale))
+    node.cluster.wait(20)
+    groups = type(node.process.handler._shards.groups)
+    propose = groups.propose_many_with
+    monkeypatch.setattr(groups, "propose_many_with", time_out_at_home)
+    txn = Txn(compares=[*reads(home).compares, *reads(stale).compares], success=puts(home).success)
+    call = begin(node, txn, timeout=1)
+    node.cluster.wait(1_100)
+    assert call.result().status.code == Status.UNAVAILABLE
 
 
 def test_blind_writes_in_opposite_orders_all_commit(node):

@@ -295,7 +295,7 @@ def test_crowds_that_write_into_each_others_range_finish():
         assert outcomes in ([True, False] * 16, [False, True] * 16)
 
 
-def test_losers_of_a_race_give_up_at_the_first_shard(monkeypatch):
+def test_losers_of_a_race_do_not_queue(monkeypatch):
     async def counting(sender, kind, asked, *others, **options):
         reserved.extend(part.group for part, _ in asked if kind == pb.RESERVE)
         return await ask(sender, kind, asked, *others, **options)
@@ -310,7 +310,7 @@ def test_losers_of_a_race_give_up_at_the_first_shard(monkeypatch):
         cluster.wait(2_000)
         assert {call.result().status.code for call in calls} == {Status.OK}
         assert sum(call.result().succeeded for call in calls) == 1
-        assert reserved.count(min(reserved)) > 16 and reserved.count(max(reserved)) <= 2
+        assert len(reserved) <= 2 * 8, "more than two commits have reserved all shards"
         assert not node.process.handler._shards.parking.reservations
 
 

@@ -9,7 +9,7 @@ Invariants:
   in an earlier attempt, so the home is asked even then.
 - Parts are aborted only if no copy of the decide can reach the home's log, or after a verdict of that log.
 - No attempt begins while one of its shards seems to be down (`circuit_breaker.py`).
-- An attempt that meets a lock is aborted, and the request then reserves its keys (`reservations.py`). Only a home lets
+- An attempt that meets a lock is aborted, and the request then waits without one (`lock_waits.py`). Only a home lets
   the older of two rivals wait briefly (`flotta_storage/cross_shard/rivals.py`).
 - A shared commit never reserves. It is *withdrawn* instead: the home records a conflict under its request id.
 - A decide is retried only at the Raft group that the parts name.
@@ -56,6 +56,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_gateway.core.shared_commits import may_concern_one_row, sharing_obstacle
 from flotta_gateway.cross_shard.circuit_breaker import CircuitBreaker
+from flotta_gateway.cross_shard.lock_waits import LockWaits, NextStep
 from flotta_gateway.cross_shard.part_calls import (
     NO_LEADER,
     UNREACHED,
@@ -78,7 +79,7 @@ from flotta_gateway.cross_shard.parts import (
     needs_no_locks,
     writes_to,
 )
-from flotta_gateway.cross_shard.reservations import QueueOutcome, Reservations
+from flotta_gateway.cross_shard.reservations import Reservations
 from flotta_gateway.dispatch.admission import AdmissionQueue, Flow
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.dispatch.permissions import Usage
@@ -87,6 +88,9 @@ from flotta_gateway.scans.scanner import Scanner
 
 RENEW_EVERY_MS: Final = 250
 ATTEMPTS_MAX: Final = 32  # of one connection at the same shards; the renewals of many more would crowd out their steps
+# A commit gives up this long before its deadline. A client that misses the answer cannot know that nothing was written.
+ANSWER_MS_MAX: Final = 100
+ANSWER_SHARE: Final = 0.05  # of the time left, if that is less
 FENCES_MAX: Final = 10_000
 _REFUSALS: Final = (KvCode.INVALID_ARGUMENT, KvCode.PRECONDITION_FAILED)  # a retry of the decide would get the same
 _CHANGING: Final = "nothing was written: the shards of the transaction are being changed, or wait for another shard"
@@ -122,6 +126,8 @@ class CrossShardCommits:
         counted the request against the limits of its credential."""
         if lost is not None:
             request.retry_table_id = table_of(lost.shard_id)
+        left_ms = max(0, deadline_ms - self._routing.clock.monotonic_ms())
+        deadline_ms -= min(ANSWER_MS_MAX, left_ms * ANSWER_SHARE)
         commit = _Commit(self._routing, self._scanner, self._jitter, self._fences, request, deadline_ms)
         commit.in_doubt = lost is not None
         commit.is_counted = is_counted
@@ -196,13 +202,13 @@ class _Commit:
         self._duplicate: Failure | None = None  # set if only a unique index kept the last attempt from being prepared
         self._sender = PartSender(routing, request, deadline_ms)
         self._breaker = CircuitBreaker(routing.dispatcher, self._sender)
-        self.reservations = Reservations(routing, scanner, self._sender, request, deadline_ms)
+        self.reservations = Reservations(routing, self._sender, request, deadline_ms)
+        self._waits = LockWaits(routing, scanner, self._sender, self.reservations, jitter, request, deadline_ms)
 
     def _random(self) -> bytes:
         return b"".join(int(self._jitter() * (1 << 32)).to_bytes(4, "big") for _ in range(2))
 
     async def run(self, lost: pb.Attempt | None, attempts: AdmissionQueue, client: str) -> CrossShardResponse:
-        has_met_lock = False
         for retries in itertools.count():
             parts, map_version = await self._divide()
             if lost is not None:
@@ -214,12 +220,13 @@ class _Commit:
             needs_locks = not needs_no_locks(self._request)
             if needs_locks and not await self._breaker.wait_until_up(parts):
                 continue
-            queued = await self.reservations.queue_for_retry(parts, retries) if has_met_lock else QueueOutcome.GRANTED
-            if queued is QueueOutcome.LOST:
+            step = await self._waits.wait(parts, retries)
+            if step is NextStep.RESTART:
                 continue
-            self.reservations.adopt(parts if queued is QueueOutcome.GRANTED else ())
+            if step is NextStep.ATTEMPT:
+                self.reservations.adopt(parts)
             began_ms = self._routing.clock.monotonic_ms()
-            if queued is QueueOutcome.OUTDATED:
+            if step is NextStep.CONFLICT:
                 verdict = await self._attempt(parts[:1], map_version, is_outdated=True)
             elif needs_locks:
                 async with self._admission(attempts, client, parts):
@@ -236,9 +243,8 @@ class _Commit:
             if verdict.is_held:
                 self._sender.note_held()
             if verdict.is_locked:
-                has_met_lock = True
-                attempt_ms = int(self._routing.clock.monotonic_ms() - began_ms)
-                self.reservations.take_ticket(self._random(), attempt_ms)
+                self.reservations.ticket = 0  # it is released, so the next attempt waits for admission
+                self._waits.note_lock(int(self._routing.clock.monotonic_ms() - began_ms))
             elif retries or not verdict.fence or verdict.is_held:  # a raised fence alone needs no pause
                 await self._routing.pause(min(retries // 4, 3), self._deadline_ms, _CHANGING)
         raise AssertionError("only a verdict or an error ends the retries")
@@ -335,7 +341,8 @@ class _Commit:
             if not self._request.hold_ms:
                 self.reservations.adopt(parts)  # `release` ends them
                 break
-            if await self._breaker.wait_until_up(parts) and await self.reservations.queue(parts, retries):
+            rounds = self.reservations.rounds(parts)
+            if await self._breaker.wait_until_up(parts) and await self.reservations.queue(rounds, retries):
                 self.reservations.disown()  # they are the client's now
                 break
             retries += 1
@@ -397,7 +404,7 @@ class _Commit:
         routes = {part.table: part.route for part in parts}
         response = CrossShardResponse(status=Status(code=Status.OK), time_ms=self._time_ms)
         response.succeeded = verdict.kind == Verdict.COMMITTED
-        response.queued = self.reservations.has_queued
+        response.queued = self.reservations.has_queued or self._waits.locks_met > 0
         response.answer = verdict.answer
         for table in self._request.tables:
             route = routes[table.name]
@@ -475,7 +482,7 @@ class _Commit:
                 ended = await self._end(attempt, home, others)
                 if ended is not None:  # a late duplicate of the decide has committed
                     return ended
-            return self._undecided(home, answer, writes=bool(self._request_id))
+            return self._undecided(home, answer, writes=bool(self._request_id) and not has_conflict)
         finally:
             if self._renewal is not None:
                 self._renewal.cancel()
@@ -593,7 +600,7 @@ class _Commit:
     ) -> Reply | Failure:
         ticket = self.reservations.ticket if decide.HasField("txn") else 0
         (answer,) = await self._sender.ask(DECIDE, [(home, decide)], until_ms, holds_locks=holds_locks, ticket=ticket)
-        if decide.request_id:
+        if decide.request_id and not decide.has_conflict:
             # A sealed home answers a retry with STALE, even if the first one has committed.
             self.in_doubt |= any(call.history.in_doubt for call in self._sender.last_calls)
         return answer

@@ -19,6 +19,8 @@ class Delays:
     def __init__(self, rng: Random, transcript: Transcript, focus: Focus[Any]) -> None:
         self.has_faults = True
         self.fixed_s = 0.0  # if set, every delay is this long
+        self.message_cpu_s = 0.0  # if set, messages take turns on one CPU, and none is lost
+        self._busy_until_s = 0.0
         self._rng, self._count, self._focus = rng, transcript.count, focus
         self._mean_s = rng.choice((0.001, 0.002))
 
@@ -31,6 +33,10 @@ class Delays:
     def send(self, kind: int, deliver: Callable[[], object], *, is_reply: bool) -> bool:
         """Deliver a request of this kind, or its reply, once, twice or never. Returns whether it is repeated."""
         loop, focus = asyncio.get_running_loop(), self._focus
+        if self.message_cpu_s:
+            self._busy_until_s = max(self._busy_until_s, loop.time()) + self.message_cpu_s
+            loop.call_at(self._busy_until_s, deliver)
+            return False
         if not self._strikes("lost_messages", is_reply and kind in focus.unanswered):
             loop.call_later(self.draw_s(is_often_late=not is_reply and kind in focus.late), deliver)
         if is_repeated := self._strikes("repeated_messages", not is_reply and kind in focus.repeated):

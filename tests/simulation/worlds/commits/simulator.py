@@ -38,6 +38,8 @@ SIMULATOR = Simulator(
         "calls_cancelled": "cancelled calls",
         "commits_shared": "shared commits",
         "commits_separated": "separated again",
+        "calls_in_bursts": "transactions in bursts",
+        "reruns_in_bursts": "their reruns",
         "rooms_booked": "rooms booked",
         "queried_by_count": "counts committed",
         "queried_by_get": "index gets committed",
@@ -61,5 +63,11 @@ SIMULATOR = Simulator(
         "queries_outlasting_puts": "queries among puts",
         "queries_under_lasting_faults": "queries under faults",
     },
-    ("cross_shard_checked", "query_operations_checked", "queries_without_index"),
+    (
+        "cross_shard_checked",
+        "query_operations_checked",
+        "queries_without_index",
+        "calls_timed_out_in_floods",
+        "commits_beside_writers",
+    ),
 )

@@ -6,9 +6,9 @@ a second, so this simulator finds what the simulator of whole clusters is too sl
 
 Checked: all that `worlds/cluster/serial_order.py` checks, and that no part, lock or decision outlives the faults. A
 request whose outcome is unknown gets an answer when it is retried after the faults. Then one fault lasts
-(`lasting_faults.py`). A second run of the same seed has transactions that query indexes (`queries/world.py`). Some
-seeds have a third one, with counters that expire (`counters.py`), crowds on a healthy cluster (`crowds.py`), or shared
-commits (`sharing.py`).
+(`lasting_faults.py`). A second run of the same seed has transactions that query indexes (`queries/world.py`). The
+third has counters that expire (`counters.py`), crowds on a healthy cluster (`crowds.py`), shared commits
+(`sharing.py`), or bursts of contended transactions (`bursts.py`).
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from flotta_sim.muted_logs import muted_logs
 
 from tests.harness.sim.result import RunResult, run_to_result
 from tests.simulation.worlds.cluster.workloads.list_clients import STRONG, Call, ListClients
+from tests.simulation.worlds.commits.bursts import run_bursts
 from tests.simulation.worlds.commits.counters import run_counters
 from tests.simulation.worlds.commits.crowds import run_crowds
 from tests.simulation.worlds.commits.delays import LATE_S
@@ -37,7 +38,7 @@ from tests.simulation.worlds.commits.site import SETTINGS, CommitSite
 FAULTS_S = 1
 SETTLE_S = 10
 LIVENESS_S = 60
-THIRD_RUNS = (run_counters, run_crowds, run_sharing, None)  # seeds take turns
+THIRD_RUNS = (run_counters, run_crowds, run_sharing, run_bursts)  # seeds take turns
 
 
 class _HastyClients(ListClients):
@@ -99,7 +100,6 @@ def run_commits(seed: int, echo: Callable[[str], None] | None = None) -> RunResu
     if keys.violation:
         return keys
     result = keys.followed_by(run_queries(seed, echo))
-    third_run = THIRD_RUNS[seed % len(THIRD_RUNS)]
-    if result.violation or third_run is None:
+    if result.violation:
         return result
-    return result.followed_by(third_run(seed, echo))
+    return result.followed_by(THIRD_RUNS[seed % len(THIRD_RUNS)](seed, echo))

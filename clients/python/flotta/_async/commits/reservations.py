@@ -47,19 +47,29 @@ class AsyncReservation:
         self._hold_ms = 0  # of the last request
         self._is_refused = False
         self._hot: Place | None = None
-        self.has_queued = False  # in the last reservation or commit
 
     @property
     def ticket(self) -> int:
         return 0 if self._held is None else self._held.ticket
 
-    async def take(self, lost: RunAccesses, before: RunAccesses) -> None:
-        """Reserve what a lost run has used, for twice as long as it took, or as the last reservation lasted. If the run
-        `before` has read only some of its keys, the others are left out: the function picks new ones in each run."""
+    @property
+    def was_taken(self) -> bool:
+        """Whether the call has asked for a reservation before."""
+        return self._hold_ms > 0
+
+    async def take(self, lost: RunAccesses, before: RunAccesses, first_reads: Sequence[Place] = ()) -> None:
+        """Reserve what a lost run has used, for twice as long as it took, or as the last reservation lasted.
+
+        A function may pick other keys in each run. So of the keys that were read, only those count that the run
+        `before` has read too, and `first_reads`, with which the next run begins."""
         all_txns = lost.txns(write=True)
         reads = lost.single_reads()
-        self._reads = (reads & before.single_reads()) or reads
+        self._reads = (reads & before.single_reads()).union(first_reads) or reads
         txns = without_keys(all_txns, reads - self._reads)
+        may_update = bool(lost.updated_keys())
+        for name, key in sorted(self._reads - reads):
+            txn = txns.setdefault(name, pb.Txn())
+            txn.MergeFrom(_writing([key]) if may_update else pb.Txn(compares=[pb.Compare(key=key)]))
         queries = lost.queries_by_table()
         if not any(txn.success for txn in txns.values()):  # a gateway reserves only for writers
             name = next(name for name, txn in all_txns.items() if txn.success)
@@ -92,11 +102,10 @@ class AsyncReservation:
     async def take_if_hot(self, table: str, keys: Sequence[bytes]) -> None:
         known = self._cluster.hot_keys
         hot = {key: hold_ms for key in keys if (hold_ms := known.get((self._code, table, key)))}
-        if hot and not self._hold_ms:  # a second reservation could deadlock
+        if hot and not self.was_taken:  # a second reservation could deadlock
             request = pb.CrossShardRequest(tables=[pb.CrossShardRequest.Table(name=table, txn=_writing(list(hot)))])
             self._hot = table, min(hot)
-            await self._reserve(request, max(hot.values()))
-            if not self.has_queued:
+            if not await self._reserve(request, max(hot.values())):
                 for key in hot:
                     known.pop((self._code, table, key), None)
 
@@ -106,28 +115,30 @@ class AsyncReservation:
             known.clear()
         known.update(((self._code, *place), self._hold_ms) for place in contended[:HOT_KEYS_MAX] if self._hold_ms)
 
-    async def _reserve(self, request: pb.CrossShardRequest, hold_ms: int, spare_s: float = 0) -> None:
-        """If the wait would leave less than `spare_s`, the function runs without a reservation."""
+    async def _reserve(self, request: pb.CrossShardRequest, hold_ms: int, spare_s: float = 0) -> bool:
+        """Returns whether it was granted after others. If the wait would leave less than `spare_s`, the function runs
+        without a reservation."""
+        assert self._held is None, "a call that waits for a second reservation could deadlock"
         attempts = copy.copy(self._attempts)
         attempts.deadline_s -= spare_s
         attempts.flow = _RESERVATIONS
         if self._is_refused or (spare_s and attempts.is_over()):
-            return
+            return False
         request.ticket = int.from_bytes(os.urandom(8)) | 1
         request.hold_ms = min(hold_ms, HOLD_MS_MAX)
         self._held = request
         self._hold_ms = request.hold_ms
-        self.has_queued = False
         try:
             with nothing_written():
                 response = await self._cluster.exchange(_RESERVE, request, attempts)
                 raise_unless_ok(response.status)
-            self.has_queued = response.queued
         except FlottaError as error:
             self._held = None
             self._is_refused = True
             if isinstance(error, UnavailableError) and not spare_s:
                 raise
+            return False
+        return bool(response.queued)
 
     def with_hot_key_first(self, txns: dict[str, pb.Txn]) -> dict[str, pb.Txn]:
         """The shard of the first key decides. It takes no lock, so the next holder need not wait for a finish."""
@@ -137,9 +148,8 @@ class AsyncReservation:
         txns[table].compares.sort(key=lambda compare: compare.key != key)
         return {table: txns[table], **txns}
 
-    def note_commit(self, txns: Mapping[str, pb.Txn], response: pb.CommitResponse | pb.CrossShardResponse) -> None:
+    def note_commit(self, txns: Mapping[str, pb.Txn]) -> None:
         """A commit ends the reservation in the shards that it reaches."""
-        self.has_queued = isinstance(response, pb.CrossShardResponse) and response.queued
         if self._held is not None and not _has_ranges(self._held):
             reserved = ((table.name, {*point_keys(table.txn)}) for table in self._held.tables)
             if all(name in txns and keys <= {*point_keys(txns[name])} for name, keys in reserved):

@@ -6,7 +6,7 @@ from collections.abc import Hashable
 
 from flotta._async.scheduling.admission import Admission
 from flotta._async.scheduling.batching import CallBatcher
-from flotta._async.scheduling.permit_queues import PermitQueue
+from flotta._async.scheduling.permit_queues import PermitQueues
 from flotta._async.scheduling.single_flight import SingleFlight
 from flotta._core.queues.queue_state import RECENT_CHECK_S, SharedQueueState
 
@@ -23,7 +23,7 @@ class ClientState:
         self.position_reads: SingleFlight[int] = SingleFlight()
         self.table_checks: SingleFlight[bool] = SingleFlight(RECENT_CHECK_S)
         self.job_queues = SharedQueueState()
-        self.permit_queues: dict[Hashable, PermitQueue] = {}
+        self.permit_queues = PermitQueues()
         self.hot_keys: dict[Hashable, int] = {}  # of `reservations`: how long to reserve each
         self.bound_shapes: set[Hashable] = set()  # of `bound_checks`
         self.tagged_tables: set[str] = set()  # of `range_counts`; only a hint

@@ -107,6 +107,10 @@ class AsyncFunctionRun(RunAccesses):
                 self.used_contention = AsyncContention(self.calls, self.cluster, self.attempts, self._function)
             return self.used_contention
 
+    def may_have_to_wait(self) -> bool:
+        """Whether a get has to ask `contention` first."""
+        return bool(self.earlier_conflicts or self.cluster.permit_queues or self.cluster.hot_keys)
+
     def reads_snapshot(self) -> bool:
         """Whether the reads of this run show one instant, and so need no validation."""
         contention = self.used_contention
@@ -302,8 +306,8 @@ class AsyncFunctionRun(RunAccesses):
         else:
             with nothing_written():
                 response = await self._send_once(txns, kept_result)
-        if writes and (contention is not None or not response.succeeded):  # the next run needs to know of a queue
-            self.contention.reservation.note_commit(txns, response)
+        if writes and contention is not None:
+            contention.reservation.note_commit(txns)
         results = response.results if isinstance(response, pb.CommitResponse) else ()
         if put is not None and response.succeeded and results and results[-1].rows:
             self.passed_on = replace(entry_in(results[-1].rows[0], None), value=put.value)

@@ -40,13 +40,15 @@ async def _may_commit(run: AsyncFunctionRun) -> bool:
     return contention is None or run.commit_state is not CommitState.NOT_BEGUN or await contention.may_commit(run)
 
 
-async def _prepare_rerun(run: AsyncFunctionRun, before: AsyncFunctionRun, conflicts: int) -> None:
-    await run.contention.release()
-    if run.jobs is not None:
-        await run.jobs.check_held(run.new_attempts())
-        await run.jobs.note_conflict(run, run.new_attempts())
-    await run.contention.before_rerun(run, before, conflicts)
+async def _prepare_rerun(lost: AsyncFunctionRun, before: AsyncFunctionRun, conflicts: int) -> AsyncFunctionRun:
+    await lost.contention.release()
+    if lost.jobs is not None:
+        await lost.jobs.check_held(lost.new_attempts())
+        await lost.jobs.note_conflict(lost, lost.new_attempts())
+    run = lost.next_run()
+    await lost.contention.before_rerun(run, lost, before, conflicts)
     note_rerun()
+    return run
 
 
 async def transact(
@@ -69,14 +71,13 @@ async def transact(
     handled = sys.exception()
     run = AsyncFunctionRun(calls, cluster, attempts, request_id, function)
     batcher = cluster.batcher
+    before = run
     conflicts = 0
     losses = ""
     batcher.open_commits += 1
     try:
         while True:
-            before = run
             cancellations_before = cancellations()
-            run = run.next_run() if conflicts else run
             try:
                 result = await call_function(function, run)
             except CLUSTER_FAILURES:
@@ -92,7 +93,9 @@ async def transact(
                     return result
             conflicts += 1
             losses = run.describe_conflicts(before, conflicts)
-            await _prepare_rerun(run, before, conflicts)
+            lost = run
+            run = await _prepare_rerun(lost, before, conflicts)
+            before = lost
     except AlreadyCommitted as earlier:
         return cast("R", decode_result(earlier.kept_result))
     except FlottaError as error:

@@ -146,21 +146,22 @@ class AsyncTransactionReads(Generic[V]):
 
     async def _read_together(self, reads: list[tuple[AsyncTransactionReads[Any], bytes]]) -> None:
         """Read the keys that this run does not know yet, so that `_get_all` finds them."""
-        cluster = self._run.cluster
         readers: dict[str, AsyncTransactionReads[Any]] = {}  # one for each table
         for view, key in reads:
             readers.setdefault(view._table, view)
-            if (cluster.permit_queues or cluster.hot_keys) and key not in view._read:
+            if self._run.may_have_to_wait() and key not in view._read:
                 await view._wait_for_permit([key])
         with self._lock:
             unknown = [(view._table, key) for view, key in reads if key not in view._read and key not in view._written]
         missing = [TableGet(readers[table]._calls, key) for table, key in dict.fromkeys(unknown)]
         if len(missing) < 2:  # `_get_all` needs no more round trips
             return
+        began_s = time.monotonic()
         with nothing_written():
             entries = await get_all(missing, self._calls.attempts(self._left_ms()))
         with self._lock:
             self._run.check_open()
+            self._run.note_get(began_s, time.monotonic())
             for get, entry in zip(missing, entries, strict=True):
                 readers[get.table]._read.setdefault(get.key, entry)
 
@@ -171,12 +172,12 @@ class AsyncTransactionReads(Generic[V]):
             with self._lock:
                 self._run.check_open()
                 self._accesses.read_range_rows(keys)
-        cluster = self._run.cluster
-        if cluster.permit_queues or cluster.hot_keys:
+        if self._run.may_have_to_wait():
             await self._wait_for_permit(keys)
         by_key: dict[bytes, Entry | None] = {}
         missing = self._find_known(keys, by_key, own_writes=own_writes)
         entries = None
+        began_s = time.monotonic()
         if self._run.reads_snapshot():
             entries = await self._run.contention.snapshot.get(self._calls, missing)
         with nothing_written():
@@ -186,6 +187,7 @@ class AsyncTransactionReads(Generic[V]):
                 entries = await self._calls.get_many(missing, self._left_ms)
         with self._lock:
             self._run.check_open()
+            self._run.note_get(began_s, time.monotonic())
             for key, entry in zip(missing, entries, strict=True):
                 by_key[key] = self._read.setdefault(key, entry)  # concurrent reads of a key all return the first answer
         entries = list(map(by_key.__getitem__, keys))
@@ -211,9 +213,9 @@ class AsyncTransactionReads(Generic[V]):
     async def _wait_for_permit(self, keys: list[bytes]) -> None:
         began_s = time.monotonic()
         unread = [key for key in keys if key not in self._read]
-        entry = await self._run.contention.before_read(self._table, unread)
+        entry = await self._run.contention.before_read(self._run, self._table, unread)
         with self._lock:
-            self._run.took_s -= time.monotonic() - began_s
+            self._run.note_wait(began_s, time.monotonic())
             if entry is not None:
                 self._run.check_open()
                 self._read.setdefault(entry.key, entry)

@@ -124,11 +124,31 @@ class RunAccesses:
     was_bypassed = False  # this run or an earlier one has written without the transaction
     has_outside_reads = False  # a table's own handle has read a key again, which only a validation makes safe
     refusal = ""  # the message of the first call that was refused because it did not use the transaction
+    has_priority = False  # it has a permit or a reservation, so other transactions may be waiting for it
+    _gets_s = 0.0  # the part of `took_s` in which a get was open
+    _resumed_s = 0.0  # when the last get or wait ended
 
     def __init__(self) -> None:
         self.tables: dict[str, TableAccesses] = {}
         self.scanned: list[pb.CrossShardRequest.Rows] = []
         self.took_s = 0.0  # without the commit, and without waits for a permit
+
+    def note_wait(self, began_s: float, now_s: float) -> None:
+        """A wait for a permit or a reservation has ended."""
+        self.took_s -= self._uncounted_s(began_s, now_s)
+
+    def note_get(self, began_s: float, now_s: float) -> None:
+        self._gets_s += self._uncounted_s(began_s, now_s)
+
+    def _uncounted_s(self, began_s: float, now_s: float) -> float:
+        """Concurrent calls count once."""
+        uncounted_s = now_s - max(began_s, self._resumed_s)
+        self._resumed_s = now_s
+        return uncounted_s
+
+    def function_s(self) -> float:
+        """The time of the run without its gets, which are slow in a burst."""
+        return self.took_s - self._gets_s
 
     def table(self, name: str) -> TableAccesses:
         if name not in self.tables:
@@ -186,6 +206,13 @@ class RunAccesses:
     def written_in(self, place: Place | None) -> dict[bytes, pb.Step]:
         """The writes to the table of `place`."""
         return self.tables[place[0]].written if place is not None and place[0] in self.tables else {}
+
+    def has_read(self, place: Place) -> bool:
+        return place[0] in self.tables and place[1] in self.tables[place[0]].read
+
+    def updated_keys(self) -> list[Place]:
+        """The keys that were both read and written."""
+        return [(name, key) for name, table in self.tables.items() for key in table.written if key in table.read]
 
     def single_reads(self) -> set[Place]:
         """The keys that were read by name, and not found by a scan or query."""
