@@ -13,7 +13,7 @@ from flotta_admin.cluster.key_client import KeyClient
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.errors import PermissionDenied, Timeout, Unauthenticated, Unavailable, VersionMismatch
 from flotta_proto.flotta.gateways_pb2 import Gateway, GatewayList
-from flotta_proto.flotta.tables_pb2 import CreateTableRequest
+from flotta_proto.flotta.tables_pb2 import CreateWithOptionsRequest
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.rpc.server import dialer
 
@@ -51,7 +51,7 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
     first, second = FakeGateway(), FakeGateway()
     second.tables = first.tables
     assert first.tables is not None
-    await first.tables.Create(CreateTableRequest(name="t"), None)
+    await first.tables.CreateWithOptions(CreateWithOptionsRequest(table={"name": "t"}), None)
     async with _running(first), _running(second):
         found = Site(first, second)
         yield found
