@@ -1,6 +1,6 @@
 """Checks that no code searches or cuts the message of an error, because programs read codes and fields.
 
-Three kinds of code may do so: `kvdb_errors.py`, for KvDB's servers; `library_errors.py`, for libraries
+This code may do so: `kvdb_errors.py`, `previous_release.py` and `library_errors.py`, for peers and libraries
 that report only text; and the functions in `FOR_DISPLAY`. The check knows a message by its name, such as `details` or
 `str(error)`, and follows assignments within a function. It does not find a message that is passed under another name.
 """
@@ -20,6 +20,7 @@ SKIPPED = (
     "clients/python/flotta/_sync/",
     "libs/proto/",
     "libs/cluster/flotta_cluster/kvdb_errors.py",
+    "libs/cluster/flotta_cluster/previous_release.py",
     "libs/runtime/flotta_runtime/library_errors.py",
 )
 FOR_DISPLAY: dict[str, str] = {

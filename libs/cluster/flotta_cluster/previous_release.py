@@ -11,10 +11,13 @@ Its SDK reserves sooner if the response to a commit is `queued`. This release re
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 from flotta_proto.flotta import tables_pb2 as pb
+from flotta_proto.flotta.storage_pb2 import Reply
 
+from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.tables.table_options import encode_options, options_in, without_defaults
 
 SERVED_METHODS: Final[tuple[str, ...]] = (
@@ -62,6 +65,13 @@ SET_FIELDS: Final[tuple[str, ...]] = (
 
 READ_FIELDS: Final[tuple[str, ...]] = ("flotta.mirror.v1.SourceIndexes.definitions",)
 """Full names of the protobuf fields that this release reads, but never sets."""
+
+
+def duplicate_index_in(reply: Reply) -> str:
+    """The unique index that has refused a write at the source of a mirror; empty for other replies. A source of 0.10.0
+    names it only in the message."""
+    match = re.search(r"duplicate value in unique index '([^']*)'", reply.message)
+    return match[1] if match and reply.info.reason == ErrorReason.DUPLICATE_VALUE else ""
 
 
 def create_request(method: str, old: Any) -> pb.CreateWithOptionsRequest:

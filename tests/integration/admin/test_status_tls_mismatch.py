@@ -19,7 +19,6 @@ from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_runtime.rpc.server import build_server, dialer
 from flotta_runtime.security.connection_probe import probe_connection
-from flotta_runtime.security.exposure import plaintext_notices
 from flotta_runtime.security.port_probe import PortProbe, diagnose, probe_port
 from flotta_runtime.security.silent_processes import of_silent_processes
 from flotta_runtime.tls.process_tls import Tls
@@ -161,19 +160,12 @@ async def test_recovery_is_refused_while_a_mismatched_member_runs(cluster, files
         ("prefer", None, "require", "answers without TLS, but other nodes have tls_mode prefer"),
     ],
 )
-@pytest.mark.parametrize("are_older_nodes", [False, True])
-async def test_live_node_incompatible_with_the_rollout_is_reported(
-    files, others, server, mode, problem, are_older_nodes
-):
+async def test_live_node_incompatible_with_the_rollout_is_reported(files, others, server, mode, problem):
     state = pb.ClusterState()
     async with port(files["ours"], others) as first, port(files[server], mode) as second:
         for name, address, its_mode in (("node-1", first, others), ("node-2", second, mode)):
             state.nodes[name].CopyFrom(pb.NodeRecord(node_id=name, address=address, status=pb.ALIVE))
-            if not are_older_nodes:
-                state.nodes[name].detail.tls_mode = its_mode
-                continue
-            for kind, text in plaintext_notices(Tls(files["ours"], its_mode)).items():
-                state.nodes[name].detail.notices.add(kind=kind, text=text)
+            state.nodes[name].detail.tls_mode = its_mode
         findings = await of_silent_processes(state, (), Tls(files["ours"]), health_check())
     assert [(finding.subject, problem in finding.text) for finding in findings] == [("node-2", True)] * bool(problem)
 

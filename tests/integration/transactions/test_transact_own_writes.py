@@ -199,7 +199,7 @@ def test_loop_that_checks_and_writes_sends_each_put_and_lists_each_row_once(tabl
 
     table.transact(move_all)
     assert sum(len(message.rows) for method, message in sent if method == "Extract") == 40
-    (commit,) = [message for method, message in sent if method == "Commit"]
+    (commit,) = [message for method, message in sent if method == "Commit" and message.tables[0].queries]
     assert [len(query.keys) for query in commit.tables[0].queries] == [40, 0]
     assert [entry.value["day"] for entry in table.index("by_room").scan("red")] == list(range(40))
 

@@ -1,5 +1,7 @@
 """Mirrors follow the indexes of their sources, through splits and promotions."""
 
+from dataclasses import replace
+
 import grpc.aio
 import pytest
 from flotta import DuplicateError
@@ -8,6 +10,7 @@ from flotta_cluster.indexes.definitions import FIRST_EXTRACTION
 from flotta_coordinator import wire
 from flotta_coordinator.api import indexes_service
 from flotta_coordinator.core.indexes.index_reports import IndexReports
+from flotta_gateway.faces.flotta.sources import requests as source_requests
 from flotta_gateway.mirrors import mirror_commands
 from flotta_gateway.mirrors.mirrored_indexes import offer_indexes
 from flotta_proto.flotta import indexes_pb2 as pb
@@ -102,10 +105,20 @@ def test_promotion_waits_while_a_shard_rebuilds_a_ready_index(sites, monkeypatch
     mirror.promote(USERS)
 
 
+def test_duplicate_names_its_index_if_the_source_runs_0_10(sites, monkeypatch):
+    reply_of = source_requests.reply_of
+    monkeypatch.setattr(source_requests, "reply_of", lambda failure: reply_of(replace(failure, duplicate_index="")))
+    source, mirror = sites
+    create(source, "unique", unique=True)
+    with pytest.raises(DuplicateError) as caught:
+        put(mirror, b"e", -ord("a"))
+    assert caught.value.index == "unique"
+
+
 def test_mirror_keeps_each_extraction_and_option(sites, monkeypatch):
     source, mirror = sites
     with monkeypatch.context() as patch:
-        patch.setattr(indexes_service, "_extraction_for", lambda *_: FIRST_EXTRACTION)
+        patch.setattr(indexes_service, "SECOND_EXTRACTION", FIRST_EXTRACTION)
         create(source, "first")
     create(source, "second")
     index = {"name": "strict", "fields": [{"path": "n", "type": "DECIMAL"}], "strict": True}

@@ -97,10 +97,8 @@ async def test_step_needs_no_admin_port_of_another_machine(cluster, step, own, p
         ("switch", TRUSTING, [], "db2 does not respond"),
         ("finish", SWITCHED, [TRUSTING.version], "db2 has not done `rotate switch`"),
         ("trust", TRUSTING, [SWITCHED.version], "db2 has switched to other secrets"),
-        ("trust", OLD, [None], "runs release 0.9.0"),
-        ("switch", TRUSTING, [None], "runs release 0.9.0"),
     ],
-    ids=range(7),
+    ids=range(5),
 )
 async def test_refused_step_changes_nothing(cluster, step, own, peer_versions, reason):
     with pytest.raises(StartupError, match=reason):

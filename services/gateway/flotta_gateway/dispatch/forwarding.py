@@ -32,6 +32,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final, Protocol
 
+from flotta_cluster import previous_release
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import KvCode
 from flotta_cluster.hashing import shard_name, table_of
@@ -223,6 +224,7 @@ def _of_this_cluster(reply: Reply, shard_id: str) -> Reply:
     local_reply.revision = 0
     local_reply.leader_hint = ""
     local_reply.new_node_hint = ""
+    local_reply.duplicate_index = reply.duplicate_index or previous_release.duplicate_index_in(reply)
     if local_reply.code in (Status.NOT_LEADER, Status.SHARD_MOVED):
         local_reply.code = Status.UNAVAILABLE
     if local_reply.code not in _OF_REQUEST:

@@ -235,5 +235,6 @@ def reply_of(failure: Failure) -> Reply:
         untimely=failure.untimely,
         time_ms=failure.time_ms,
         decided=failure.decided,
+        duplicate_index=failure.duplicate_index,
         info=failure.info.to_message(),
     )
