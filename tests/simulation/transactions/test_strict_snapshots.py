@@ -195,10 +195,9 @@ def test_an_older_node_is_detected(node, monkeypatch):
 
 def test_a_transaction_between_the_views_of_two_tables_is_whole(node, monkeypatch):
     create(node, "a", "b")
-    ignore_field(monkeypatch, "cut_spans_tables")
     _, finish = open_slowly(node, monkeypatch, opening(node, "a", "b", strict=False))
     assert commit(node, ("a", puts(b"k")), ("b", puts(b"k"))).succeeded
-    assert [read(node, snapshot) for snapshot in finish()] == [[b"2"], [b"2"]]
+    assert [read(node, snapshot) for snapshot in finish()] == [[], []]
 
 
 def test_each_table_needs_read_permission(node):

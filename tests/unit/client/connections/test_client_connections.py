@@ -7,7 +7,7 @@ import flotta
 import pytest
 import uvloop
 from flotta import AsyncClient, Client
-from flotta_proto.flotta.txn_pb2 import OpenResponse
+from flotta_proto.flotta.txn_pb2 import OpenTablesResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from tests.harness.client.fake_gateway import FakeGateway
@@ -69,7 +69,7 @@ def test_forked_child_does_not_close_its_parents_snapshot(tmp_path, monkeypatch)
     def exchange(method, request, attempts, **_):
         with log.open("a") as file:
             file.write(f"{method.path.rpartition('/')[2]}\n")
-        return OpenResponse(status={"code": Status.OK})
+        return OpenTablesResponse(status={"code": Status.OK}, snapshots=[{}])
 
     monkeypatch.setattr(client._calls.cluster, "exchange", exchange)
     with client.snapshot() as view:
@@ -81,5 +81,5 @@ def test_forked_child_does_not_close_its_parents_snapshot(tmp_path, monkeypatch)
             finally:
                 os._exit(0)
         os.waitpid(child, 0)
-        assert log.read_text() == "Open\n"
-    assert log.read_text() == "Open\nClose\n"
+        assert log.read_text() == "OpenTables\n"
+    assert log.read_text() == "OpenTables\nClose\n"
