@@ -27,7 +27,7 @@ from flotta_runtime.logging import get_logger
 
 from flotta_consensus.identity import DataDirectory, IdentityError, Stored
 
-LEVEL: Final = max(feature.level for feature in Feature)
+LEVEL: Final = max((feature.level for feature in Feature), default=FLOOR)
 """The level of this release."""
 
 _DIGITS_MAX = 9

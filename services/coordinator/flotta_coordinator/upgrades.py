@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import PreconditionFailed, ServiceError
-from flotta_cluster.features import FLOOR
+from flotta_cluster.features import FLOOR, Feature
 from flotta_consensus.levels import LEVEL, DirectoryLevels
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
 from flotta_proto.flotta.upgrades_pb2 import FinishUpgradeResponse
@@ -70,7 +70,7 @@ class Upgrades:
         if previous_level < LEVEL:
             if reason := rules.why_not_finish(view):
                 raise PreconditionFailed(reason, ErrorInfo(ErrorReason.UPGRADE_REQUIRED))
-            await self._submit()
+            await self._submit(LEVEL)
         view = await self._survey()
         while rules.may_confirm_soon(view) and self._member.clock.monotonic_ms() < give_up_ms:
             await asyncio.sleep(CONFIRM_LOOK_S)
@@ -82,15 +82,16 @@ class Upgrades:
     async def _finish_if_due(self, view: UpgradeView) -> None:
         try:
             if rules.is_due(view):
-                await self._submit()
+                await self._submit(LEVEL)
             elif view.state.counters.level < FLOOR:  # members of the previous release take their level from the log
-                reply_of(await self._member.pipeline.submit(FinishUpgrade(FLOOR)))
+                await self._submit(FLOOR)
         except ServiceError as error:  # the next look tries again
             self._log.info("the upgrade could not be finished", reason=error.message)
         self._follow_log()
 
-    async def _submit(self) -> None:
-        reply_of(await self._member.pipeline.submit(FinishUpgrade(LEVEL, derives_grants=True)))
+    async def _submit(self, level: int) -> None:
+        command = FinishUpgrade(level, derives_grants=level >= Feature.DERIVED_GRANTS.level)
+        reply_of(await self._member.pipeline.submit(command))
         self._follow_log()
 
     def _follow_log(self) -> None:

@@ -48,6 +48,8 @@ async def check_floor(directory: DataDirectory, machine: Machine, keyring: Keyri
         return
     own = {machine.address(port) for port in machine.ports}
     addresses = {*machine.coordinators, *await to_thread(_recorded_addresses, directory)} - own
+    if not addresses:
+        return
     with tempfile.TemporaryDirectory(prefix="flotta-check-") as folder:
         scratch = DataDirectory(Path(folder))
         scratch.write_certificates(machine, keyring, datetime.now(UTC))

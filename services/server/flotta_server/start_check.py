@@ -62,6 +62,9 @@ async def check_start(directory: DataDirectory, environ: Mapping[str, str], *, i
     with _noting(check.problems, "files"):
         await to_thread(_check_files, directory, machine)
     await _check_machine(check, directory, machine, keyring, environ, is_running=is_running)
+    if not (is_running or check.problems):
+        with _noting(check.problems, "files"):
+            await held_upgrade.check_floor(directory, machine, keyring)
     return check
 
 

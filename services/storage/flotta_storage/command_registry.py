@@ -1,4 +1,4 @@
-"""All commands of a shard's log, each with its feature and its effects. Pure.
+"""All commands of a shard's log, each with its effects, and its feature if the previous release lacks it. Pure.
 
 Invariant: indexes are maintained for every command. The build generates Rust code from `COMMANDS`.
 """
@@ -91,63 +91,63 @@ _MIRROR_EFFECTS: Final = _COPY_EFFECTS | Effect.CLEARS_RANGES
 
 COMMANDS: Final = (
     # Requests of clients
-    LogCommand(WRITE, 1, Feature.BASE, Effect.RECORDS_IDS, apply_writes),
-    LogCommand(TXN, 1, Feature.TRANSACTIONS, Effect.RECORDS_IDS, apply_txns),
-    LogCommand(TXN, 2, Feature.EXTENDED_PUTS, Effect.RECORDS_IDS, apply_txns),
-    LogCommand(TXN, 3, Feature.CREATION_TIMES, Effect.CHANGES_SHARD, apply_txns),  # too rare for the fast path
-    LogCommand(CALLS, 1, Feature.CALLS, Effect.RECORDS_IDS, apply_calls),
-    LogCommand(TAKE, 1, Feature.QUEUES, Effect.RECORDS_IDS, one_by_one(apply_take)),
-    LogCommand(CLEAR, 1, Feature.CLEARS, Effect.CLEARS_RANGES, apply_clears),
+    LogCommand(WRITE, 1, Effect.RECORDS_IDS, apply_writes),
+    LogCommand(TXN, 1, Effect.RECORDS_IDS, apply_txns),
+    LogCommand(TXN, 2, Effect.RECORDS_IDS, apply_txns),
+    LogCommand(TXN, 3, Effect.CHANGES_SHARD, apply_txns, feature=Feature.CREATION_TIMES),  # too rare for the fast path
+    LogCommand(CALLS, 1, Effect.RECORDS_IDS, apply_calls),
+    LogCommand(TAKE, 1, Effect.RECORDS_IDS, one_by_one(apply_take)),
+    LogCommand(CLEAR, 1, Effect.CLEARS_RANGES, apply_clears),
     # Transactions across shards
-    LogCommand(PREPARE, 1, Feature.CROSS_SHARD, _PREPARE_EFFECTS, _prepares(1)),
-    LogCommand(PREPARE, 2, Feature.WAITING_PARTS, _PREPARE_EFFECTS, _prepares(2)),
-    LogCommand(PREPARE, 3, Feature.TRANSACTION_QUERIES, _PREPARE_EFFECTS | Effect.READS_INDEXES, _prepares(3)),
-    LogCommand(PREPARE, 4, Feature.QUERY_LOCKS, _PREPARE_EFFECTS | Effect.READS_INDEXES, _prepares(4)),
-    LogCommand(DECIDE, 1, Feature.CROSS_SHARD, _DECIDE_EFFECTS, _decides(1)),
-    LogCommand(DECIDE, 2, Feature.WAITING_PARTS, _DECIDE_EFFECTS, _decides(2)),
-    LogCommand(DECIDE, 3, Feature.TRANSACTION_QUERIES, _DECIDE_EFFECTS | Effect.READS_INDEXES, _decides(3)),
-    LogCommand(DECIDE, 4, Feature.EXTENDED_PUTS, _DECIDE_EFFECTS | Effect.READS_INDEXES, _decides(4)),
-    LogCommand(FINISH, 1, Feature.CROSS_SHARD, Effect.PASSES_LOCKS, partial(apply_parts, FINISH, finish)),
-    LogCommand(FENCE, 1, Feature.CROSS_SHARD, Effect.NONE, one_by_one(fence)),
+    LogCommand(PREPARE, 1, _PREPARE_EFFECTS, _prepares(1)),
+    LogCommand(PREPARE, 2, _PREPARE_EFFECTS, _prepares(2)),
+    LogCommand(PREPARE, 3, _PREPARE_EFFECTS | Effect.READS_INDEXES, _prepares(3)),
+    LogCommand(PREPARE, 4, _PREPARE_EFFECTS | Effect.READS_INDEXES, _prepares(4)),
+    LogCommand(DECIDE, 1, _DECIDE_EFFECTS, _decides(1)),
+    LogCommand(DECIDE, 2, _DECIDE_EFFECTS, _decides(2)),
+    LogCommand(DECIDE, 3, _DECIDE_EFFECTS | Effect.READS_INDEXES, _decides(3)),
+    LogCommand(DECIDE, 4, _DECIDE_EFFECTS | Effect.READS_INDEXES, _decides(4)),
+    LogCommand(FINISH, 1, Effect.PASSES_LOCKS, partial(apply_parts, FINISH, finish)),
+    LogCommand(FENCE, 1, Effect.NONE, one_by_one(fence)),
     # Expiry
-    LogCommand(EXPIRE, 1, Feature.BASE, Effect.NONE, apply_expiries),
-    LogCommand(EXPIRE, 2, Feature.CLEARS, Effect.NONE, apply_careful_expiries),
+    LogCommand(EXPIRE, 1, Effect.NONE, apply_expiries),
+    LogCommand(EXPIRE, 2, Effect.NONE, apply_careful_expiries),
     # It changes the form in which request ids are stored, on which no write's result depends.
-    LogCommand(EXPIRE, 3, Feature.TIMED_IDS, Effect.NONE, apply_expiries_with_timed_ids),
-    LogCommand(EXPIRE, 4, Feature.HELD_SWEEPS, Effect.NONE, one_by_one(sweep_held_shard)),
+    LogCommand(EXPIRE, 3, Effect.NONE, apply_expiries_with_timed_ids),
+    LogCommand(EXPIRE, 4, Effect.NONE, one_by_one(sweep_held_shard)),
     # Indexes
-    LogCommand(DEFINE, 1, Feature.INDEXES, Effect.CHANGES_SHARD, one_by_one(define_indexes)),
-    LogCommand(DEFINE, 2, Feature.EXTENDED_INDEXES, Effect.CHANGES_SHARD, one_by_one(define_indexes)),
-    LogCommand(DEFINE, 3, Feature.DECLARED_INDEXES, Effect.CHANGES_SHARD, one_by_one(tighten_indexes)),
-    LogCommand(BUILD, 1, Feature.INDEXES, Effect.NONE, one_by_one(build_index)),
+    LogCommand(DEFINE, 1, Effect.CHANGES_SHARD, one_by_one(define_indexes)),
+    LogCommand(DEFINE, 2, Effect.CHANGES_SHARD, one_by_one(define_indexes)),
+    LogCommand(DEFINE, 3, Effect.CHANGES_SHARD, one_by_one(tighten_indexes), feature=Feature.DECLARED_INDEXES),
+    LogCommand(BUILD, 1, Effect.NONE, one_by_one(build_index)),
     # Options of the table
-    LogCommand(RULE, 1, Feature.LOGGED_RULES, Effect.CHANGES_SHARD, one_by_one(log_rule)),
+    LogCommand(RULE, 1, Effect.CHANGES_SHARD, one_by_one(log_rule), feature=Feature.LOGGED_RULES),
     # Restores and recovery
-    LogCommand(LOAD, 1, Feature.BASE, _COPY_EFFECTS, one_by_one(load_rows)),
-    LogCommand(RECOVERY, 1, Feature.BASE, Effect.CHANGES_SHARD, apply_recoveries),
+    LogCommand(LOAD, 1, _COPY_EFFECTS, one_by_one(load_rows)),
+    LogCommand(RECOVERY, 1, Effect.CHANGES_SHARD, apply_recoveries),
     # Mirrors
-    LogCommand(MIRROR, 1, Feature.MIRRORS, _MIRROR_EFFECTS, apply_steps),
-    LogCommand(MIRROR, 2, Feature.MIRRORED_SPLITS, _MIRROR_EFFECTS, one_by_one(record_split)),
-    LogCommand(MIRROR, 3, Feature.NAMED_HISTORY, _MIRROR_EFFECTS, one_by_one(apply_witnessed_step)),
-    LogCommand(REOPEN, 1, Feature.REJOINS, Effect.CHANGES_SHARD, one_by_one(reopen)),
-    LogCommand(IMPORT, 1, Feature.IMPORTED_IDS, Effect.CHANGES_SHARD, one_by_one(import_ids)),
-    LogCommand(TERM, 1, Feature.TERM_LOGS, Effect.CHANGES_SHARD, one_by_one(record_term)),
-    LogCommand(TERM, 2, Feature.NAMED_HISTORY, Effect.CHANGES_SHARD, one_by_one(name_term)),
+    LogCommand(MIRROR, 1, _MIRROR_EFFECTS, apply_steps),
+    LogCommand(MIRROR, 2, _MIRROR_EFFECTS, one_by_one(record_split)),
+    LogCommand(MIRROR, 3, _MIRROR_EFFECTS, one_by_one(apply_witnessed_step)),
+    LogCommand(REOPEN, 1, Effect.CHANGES_SHARD, one_by_one(reopen)),
+    LogCommand(IMPORT, 1, Effect.CHANGES_SHARD, one_by_one(import_ids)),
+    LogCommand(TERM, 1, Effect.CHANGES_SHARD, one_by_one(record_term)),
+    LogCommand(TERM, 2, Effect.CHANGES_SHARD, one_by_one(name_term)),
     # Splits
-    LogCommand(SPLIT, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(split_shard)),
-    LogCommand(PRUNE, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(prune_rows)),
-    LogCommand(PRUNE, 2, Feature.RELEASING_PRUNES, Effect.CHANGES_SHARD, one_by_one(partial(prune_rows, release=True))),
+    LogCommand(SPLIT, 1, Effect.CHANGES_SHARD, one_by_one(split_shard)),
+    LogCommand(PRUNE, 1, Effect.CHANGES_SHARD, one_by_one(prune_rows)),
+    LogCommand(PRUNE, 2, Effect.CHANGES_SHARD, one_by_one(partial(prune_rows, release=True))),
     # Merges
-    LogCommand(START_HISTORY, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(start_history)),
-    LogCommand(SEAL, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(seal)),
-    LogCommand(SEAL, 2, Feature.DIRECT_SEALS, Effect.CHANGES_SHARD, one_by_one(partial(seal, stage=Stage.SERVES))),
-    LogCommand(END_HISTORY, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(end_history)),
-    LogCommand(START_MERGE, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(start_merge)),
-    LogCommand(COPY, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(copy)),
-    LogCommand(COPY, 2, Feature.NAMED_HISTORY, Effect.CHANGES_SHARD, one_by_one(copy_with_lineage)),
-    LogCommand(MERGE, 1, Feature.BASE, _COPY_EFFECTS, one_by_one(merge)),
-    LogCommand(MERGE, 2, Feature.MERGED_TERMS, _COPY_EFFECTS, one_by_one(merge_mirror)),
-    LogCommand(CANCEL_MERGE, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(cancel_merge)),
+    LogCommand(START_HISTORY, 1, Effect.CHANGES_SHARD, one_by_one(start_history)),
+    LogCommand(SEAL, 1, Effect.CHANGES_SHARD, one_by_one(seal)),
+    LogCommand(SEAL, 2, Effect.CHANGES_SHARD, one_by_one(partial(seal, stage=Stage.SERVES))),
+    LogCommand(END_HISTORY, 1, Effect.CHANGES_SHARD, one_by_one(end_history)),
+    LogCommand(START_MERGE, 1, Effect.CHANGES_SHARD, one_by_one(start_merge)),
+    LogCommand(COPY, 1, Effect.CHANGES_SHARD, one_by_one(copy)),
+    LogCommand(COPY, 2, Effect.CHANGES_SHARD, one_by_one(copy_with_lineage)),
+    LogCommand(MERGE, 1, _COPY_EFFECTS, one_by_one(merge)),
+    LogCommand(MERGE, 2, _COPY_EFFECTS, one_by_one(merge_mirror)),
+    LogCommand(CANCEL_MERGE, 1, Effect.CHANGES_SHARD, one_by_one(cancel_merge)),
 )
 
 _KEPT_ROWS: Final = (

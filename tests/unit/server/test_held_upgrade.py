@@ -94,7 +94,7 @@ async def test_machine_neither_starts_nor_joins_below_the_floor(
     monkeypatch.setattr("flotta_consensus.floor_check.release", lambda: "99.0.0")
     monkeypatch.setattr("flotta_consensus.floor_check.ASK_S", 30)
     other = free_address()
-    machine = MACHINE.model_copy(update={"coordinators": (other,)})
+    machine = MACHINE.model_copy(update={"coordinators": (other,), "ports": Ports.starting_at(free_base_port())})
     keyring = Keyring(current=generate_secrets(with_ca=True))
     write(directory.machine, machine.encode())
     write(directory.keyring, keyring.encode())
@@ -105,6 +105,8 @@ async def test_machine_neither_starts_nor_joins_below_the_floor(
     before = contents(directory)
     async with earlier_peer(other, release, used_level, tls):
         assert step in await refusal_of(Options(directory.root, hold_upgrade=True, setup_only=True))
+        (problem,) = (await inspection.check(directory.root, {})).problems
+        assert step in str(problem.error)
         assert contents(directory) == before
         joining = Options(tmp_path / "new", join=directory.join_file, host="127.0.0.1", port=free_base_port())
         assert step in await refusal_of(joining)

@@ -19,7 +19,7 @@ from typing import Any, Final
 from uuid import uuid4
 
 import grpc
-from flotta_cluster.features import Feature
+from flotta_cluster.features import FLOOR, Feature
 from flotta_proto.flotta.gateways_pb2 import ProcessReport
 from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
@@ -74,7 +74,7 @@ class ProcessReporter:
             instance=f"{socket.gethostname()} {identity.listen}",
             run_id=uuid4().hex,
             oom_kills=oom_kills(),
-            level=max(feature.level for feature in Feature),
+            level=max((feature.level for feature in Feature), default=FLOOR),
             setting_digests={name: _digest(value) for name, value in settings.uniform_values().items()},
             setting_risks=settings.risks(),
         )

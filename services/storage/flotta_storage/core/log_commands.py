@@ -30,9 +30,9 @@ class LogCommand(NamedTuple):
 
     name: str
     version: int
-    feature: Feature  # all replicas must know it before a leader proposes the command
     effects: Effect
     handler: VectorHandler
+    feature: Feature | None = None  # all replicas must know it before a leader proposes the command
 
     @property
     def full_name(self) -> str:

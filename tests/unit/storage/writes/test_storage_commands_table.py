@@ -2,33 +2,17 @@
 
 from __future__ import annotations
 
-from flotta_cluster.features import Feature
+from flotta_cluster.features import FLOOR, Feature
 from flotta_consensus.levels import LEVEL
 from flotta_storage.command_registry import COMMANDS, new_registry
 
-RELEASED = {
-    0: "absorb@1 copy@1 expire@1 follow@1 let_go@1 load@1 merge@1 prune@1 seal@1 split@1 unfollow@1 write@1",
-    4: "txn@1",
-    5: "calls@1",
-    6: "clear@1 expire@2",
-    11: "mirror@1",
-    14: "import_ids@1 term@1",
-    16: "reopen@1",
-    17: "mirror@2 prune@2",
-    18: "decide@1 fence@1 finish@1 prepare@1",
-    19: "expire@3",
-    20: "decide@2 expire@4 prepare@2 seal@2",
-    22: "build_index@1 index@1",
-    23: "take@1",
-}
+from tests.releases.stored_formats import later_elements
 
 
-def test_released_levels_keep_their_commands() -> None:
-    """An older node reports such a level, and exits at any other command."""
-    expected = {f"kv.{name}": level for level, names in RELEASED.items() for name in names.split()}
-    expected["shard.takeover@1"] = 0
-    declared = {command.full_name: command.feature.level for command in COMMANDS}
-    assert {name: level for name, level in declared.items() if level <= max(RELEASED)} == expected
+def test_commands_that_the_previous_release_lacks_name_their_feature() -> None:
+    """A node of that release exits at such a command."""
+    listed = {element: Feature[text] for element, text in later_elements().items() if element.startswith("command:")}
+    assert {f"command:{command.full_name}": command.feature for command in COMMANDS if command.feature} == listed
 
 
 def test_registry_has_only_declared_commands() -> None:
@@ -36,5 +20,5 @@ def test_registry_has_only_declared_commands() -> None:
     assert registered == {command.full_name for command in COMMANDS}
 
 
-def test_no_level_is_skipped() -> None:
-    assert {feature.level for feature in Feature} == {0, *range(2, LEVEL + 1)}
+def test_features_have_each_level_above_the_floor_and_no_other() -> None:
+    assert {feature.level for feature in Feature} == set(range(FLOOR + 1, LEVEL + 1))
