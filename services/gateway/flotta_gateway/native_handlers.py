@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple, NoReturn
 
 from flotta_cluster.errors import InvalidArgument, ServiceError, Timeout
+from flotta_runtime.errors import InvariantError
 from flotta_runtime.rpc.malformed import malformed_reason
 from flotta_runtime.rpc.turn_service import NativeAttempt, Replier, TurnCall
 from flotta_runtime.security.credentials import authorization_of
@@ -21,7 +22,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from flotta_gateway.dispatch.call import GatewayCall, Respond
 from flotta_gateway.dispatch.dispatcher import RouterCall
-from flotta_gateway.dispatch.node_call import RequestCalls, response_to
+from flotta_gateway.dispatch.node_call import RequestCalls
 from flotta_gateway.face_context import FaceContext
 
 _FRESH: Final = (0.0, ())
@@ -52,8 +53,7 @@ def methods_of(file: FileDescriptor, service: str, *names: str) -> tuple[UnaryMe
 class NativeHandlers:
     """Base of the gateway's handlers of unary gRPC `methods`.
 
-    Implements `flotta_runtime.rpc.turn_service.TurnService`, and is a servicer with a function
-    for each method.
+    Implements `flotta_runtime.rpc.turn_service.TurnService`.
     """
 
     methods: ClassVar[tuple[UnaryMethod, ...]]
@@ -61,8 +61,8 @@ class NativeHandlers:
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
         self._open: dict[int, Sequence[GatewayCall]] = {}
-        for number, method in enumerate(self.methods):
-            setattr(self, method.path.rpartition("/")[2], partial(self._serve, number))
+        for method in self.methods:
+            setattr(self, method.path.rpartition("/")[2], _served_by_turns)
 
     @property
     def paths(self) -> Sequence[str]:
@@ -135,16 +135,6 @@ class NativeHandlers:
         del self._open[number]
         replier.reply(number, response)
 
-    async def _serve(self, method: int, request: Message, context: Any) -> Message:
-        def make(done: Respond) -> RequestCalls:
-            made = self.calls(method, request, request.ByteSize(), self._gateway.deadline_ms(context), done)
-            if not made[0]:
-                done(b"")
-            return made
-
-        response = await response_to(self._gateway.dispatcher, make, self.submit)
-        return self.methods[method].response.FromString(response)
-
 
 class TableHandlers(NativeHandlers):
     """Handlers of requests that name their table."""
@@ -155,6 +145,11 @@ class TableHandlers(NativeHandlers):
             tables.setdefault(call.table, []).append(call)
         for table, table_calls in tables.items():
             self._gateway.dispatcher.submit(table_calls, table)
+
+
+async def _served_by_turns(request: Message, context: Any) -> NoReturn:
+    """Generated code wants a function for each method of a servicer. The port calls `take` instead."""
+    raise InvariantError("a method of a turn service was called as an ordinary handler")
 
 
 def parsed(cls: type[Message], message: bytes) -> Message:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from copy import deepcopy
 from dataclasses import replace
 from functools import partial
+from itertools import count
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +25,7 @@ from flotta_gateway.faces.flotta.indexes import IndexQueriesService
 from flotta_gateway.faces.flotta.kv_handlers import TableKvHandlers
 from flotta_gateway.faces.flotta.snapshots import SnapshotsService
 from flotta_gateway.faces.flotta.txns import TransactionHandlers
+from flotta_gateway.native_handlers import NativeHandlers
 from flotta_gateway.routing import Routing
 from flotta_gateway.scans.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
@@ -40,6 +43,7 @@ from flotta_proto.flotta.storage_pb2 import (
     Reply,
 )
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, SnapshotsStub, TransactionsStub
+from flotta_runtime.rpc.turn_service import TurnCall
 
 from tests.simulation.worlds.commits.router import ROUTED_METHODS, CommitRouter
 
@@ -62,6 +66,7 @@ class CommitGateway:
         fast_path.map_changed(current)
         if world.has_concurrent_scans:
             fast_path.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, settings.scan_bytes_max)
+        self._call_numbers = count(1)
         self._router = CommitRouter(self, fast_path.router)
         self.dispatcher = Dispatcher(
             self, self, world.uncounted, world, world.rng.random, settings, fast_path=fast_path
@@ -105,11 +110,30 @@ class CommitGateway:
         answer, (age_ms, attempts) = None, (0, ())
         if stub is CrossShardStub and method in ROUTED_METHODS:
             answer, (age_ms, attempts) = await self._router.commit(method, request, timeout_s)
-        if answer is None:
+        service = self._services[stub]
+        if isinstance(service, NativeHandlers) and method in (names := [path.split("/")[2] for path in service.paths]):
+            answer = await self._take(service, names.index(method), request, timeout_s)
+        elif answer is None:
             context = SimpleNamespace(time_remaining=lambda: timeout_s - age_ms / 1000, router_attempts=attempts)
             context.peer = lambda: "client"
-            answer = await getattr(self._services[stub], method)(deepcopy(request), context)
+            answer = await getattr(service, method)(deepcopy(request), context)
         return None if self.is_dead else answer
+
+    async def _take(self, service: NativeHandlers, method: int, request: Any, timeout_s: float) -> Any:
+        """Serve a call as the native port does."""
+        number = next(self._call_numbers)
+        response: asyncio.Future[bytes] = self.world.loop.create_future()
+        replier: Any = SimpleNamespace(
+            reply=lambda _, payload: response.set_result(payload),
+            fail=lambda _, error: response.set_exception(error),
+            park=lambda _: None,
+        )
+        peer: Any = SimpleNamespace(address="client")
+        service.take([TurnCall(number, method, request.SerializeToString(), None, timeout_s * 1000, peer)], replier)
+        try:
+            return service.methods[method].response.FromString(await asyncio.shield(response))
+        finally:
+            service.ended([number])
 
 
 class _MessageLink:
