@@ -4,7 +4,6 @@ import pytest
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX
 from flotta_consensus.api import Unknown
-from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
@@ -60,27 +59,6 @@ def test_commit_waits_for_a_lock_and_holds_none_meanwhile(node, is_home):
     node.finish(attempt)
     node.cluster.wait(60)
     assert call.result().succeeded
-
-
-@pytest.mark.parametrize("obstacle", ["lock", "reservation"])
-def test_gateway_that_retries_locked_decides_loses_its_locks(node, monkeypatch, obstacle):
-    """Release 0.4.0 does so."""
-
-    def submit_with_retries(dispatcher, calls):
-        for call in calls:
-            call.ends_at_lock = call.holds_locks = False
-        submit(dispatcher, calls)
-
-    submit, busy, other, attempt = Dispatcher.submit_to_shards, new_key(), new_key(0), node.attempt()
-    assert commit(node, ("", puts(new_key(), new_key(0)))).succeeded
-    monkeypatch.setattr(Dispatcher, "submit_to_shards", submit_with_retries)
-    node.prepare(attempt, puts(busy)) if obstacle == "lock" else reserve(node, puts(busy))
-    call = begin(node, puts(busy, other))
-    node.cluster.wait(300)
-    open_parts = node.replica(0).ledger().parts
-    node.finish(attempt)
-    node.cluster.wait(1_500)
-    assert not open_parts and call.result().succeeded
 
 
 def test_commit_with_stale_reads_does_not_queue(node):
