@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 
@@ -69,13 +70,15 @@ ORDERED[TAGGED] = (*ORDERED[SINGLE], "tag-updated")
 @contextmanager
 def extraction_by_name() -> Iterator[None]:
     """Some indexes get the first extraction, as if they had been created before an upgrade."""
+    create_index = indexes_service.CreateIndex
 
-    def extraction_for(member: Any, definition: Any) -> int:
-        return FIRST_EXTRACTION if INDEXES[definition.name].is_first_extraction else SECOND_EXTRACTION
+    def with_extraction(table_id: str, spec: Any) -> Any:
+        extraction = FIRST_EXTRACTION if INDEXES[spec.name].is_first_extraction else SECOND_EXTRACTION
+        return create_index(table_id, replace(spec, extraction=extraction))
 
     # The oracle knows the exact page of an index with invalid rows, so the SDK need not refuse one.
     with (
-        patch.object(indexes_service, "_extraction_for", extraction_for),
+        patch.object(indexes_service, "CreateIndex", with_extraction),
         patch.object(indexes, "needs_check", lambda *_: False),
     ):
         yield
