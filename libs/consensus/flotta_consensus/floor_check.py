@@ -44,7 +44,7 @@ class EarlierPeer:
 
 
 def needs_check(stored: Stored | None) -> bool:
-    """`stored`: None for a directory that does not exist yet."""
+    """Whether the directory is below the floor. `stored`: None if it does not exist yet."""
     return stored is None or stored.used_level < FLOOR
 
 
