@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -22,7 +23,9 @@ def _response(kind: int, key: bytes, reply: Reply, shard_count: int) -> bytes:
     return RequestRules.response(kind, key, known_bytes(reply), shard_count)
 
 
-RESPONSES: Final = {kind: partial(_response, kind) for kind in (GET, PUT, DELETE, TXN)}
+RESPONSES: Final[dict[int, Callable[[bytes, Reply, int], bytes]]] = {
+    kind: partial(_response, kind) for kind in (GET, PUT, DELETE, TXN)
+}
 """By kind: makes the serialised response to a request that was done, or found no such key."""
 
 

@@ -77,7 +77,7 @@ class Refusal:
 
     @classmethod
     def of_native(cls, refused: Refused, table: str = "") -> Refusal:
-        """`table`: the name of the one that has set the limit of values."""
+        """The refusal for a native check. `table` names the one that has set the limit of values."""
         broken = BrokenRule.of(refused)
         sentences = _NODE_SENTENCES
         if table:

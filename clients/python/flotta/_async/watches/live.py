@@ -18,7 +18,7 @@ import threading
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Self, cast
+from typing import Self
 
 from flotta_cluster.hashing import table_key_hash
 from flotta_cluster.ranges import after_prefix
@@ -28,7 +28,6 @@ from flotta_proto.kvdb.gateway_pb2 import GetRequest
 from flotta import _threads
 from flotta._async.calls import AsyncCalls
 from flotta._async.channels import CLOSED
-from flotta._async.gateways import AsyncGateways
 from flotta._async.primitives import Background, Event, from_any_thread, run_in_thread
 from flotta._async.watches.watches import PAUSE_S, AsyncWatch
 from flotta._core import arguments
@@ -229,7 +228,7 @@ class AsyncLive(LiveRows[Key, V]):
         process = os.getpid()  # a forked child inherits greenlets
         end: FlottaError = UnavailableError(_WAS_CLOSED)
         try:
-            gateways = cast("AsyncGateways", self._calls.cluster)
+            gateways = self._calls.cluster
             while not self._closed.is_set() and process == os.getpid():
                 pause_s = PAUSE_S
                 try:

@@ -79,7 +79,7 @@ class AsyncWatch(Generic[V]):
         if self._gateways is not None:
             raise InvalidArgumentError("a watch can be entered only once: call `watch` again")
         attempts = self._calls.attempts(self._timeout_ms)
-        self._gateways = cast("AsyncGateways", self._calls.cluster)
+        self._gateways = self._calls.cluster
         self._process = os.getpid()
         try:
             await self._begin(attempts, attempts, math.inf)
