@@ -22,7 +22,7 @@ from flotta_storage.replicas.replica_table import Levels, Replica, ReplicaTable
 from flotta_storage.replicas.stamps import Stamps
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES, Budget
-from flotta_storage.requests.connection import Answer
+from flotta_storage.requests.connection import NOT_CHARGED, Answer
 from flotta_storage.requests.deadlines import Deadlines
 from flotta_storage.requests.guarantees import STRONG, demand
 from flotta_storage.requests.hints import Hints
@@ -236,6 +236,6 @@ class UnbatchedRequests:
         for operation in requests:
             admitted = self.check(operation) or self.shards.admit(operation, has_key=False)
             if isinstance(admitted, Reply):
-                answer([admitted], 0)
+                answer([admitted], NOT_CHARGED)
             else:
                 self.serve(LeaderRequest(self.shards, operation, answer, *admitted))
