@@ -21,7 +21,9 @@ _KEY_AT = len(keys.DATA_PREFIX)
 
 
 class PythonChunk(Chunk):
-    def _open_reader(self, guarantee: int) -> Any:
+    reader: Any
+
+    def _open_reader(self, guarantee: Any) -> Any:
         self.freeze()
         (view,) = self.views
         reader = Cursor(view, self._scan) if self._index is None else IndexCursor(view, self._index, self._scan)

@@ -27,7 +27,7 @@ from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.replicas.stamps import upkeep_stamp_ms
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
-from flotta_storage.requests.connection import Answer, Resubmit, is_disconnected
+from flotta_storage.requests.connection import NOT_CHARGED, Answer, Resubmit, is_disconnected
 from flotta_storage.requests.locked_requests import LockedRequests
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.waiting.index_claims import claim_of
@@ -83,18 +83,18 @@ class Reservations:
         for request in requests:
             admitted = self._shards.admit(request, has_key=False, any_epoch=True)
             if isinstance(admitted, Reply):
-                answer([admitted], 0)
+                answer([admitted], NOT_CHARGED)
                 continue
             wanted = claim_of(request, admitted.replica)
             if wanted is None or not request.ticket or request.hold_ms > HOLD_MS_MAX:
                 text = f"a reservation needs a txn, a ticket, and a hold_ms of at most {HOLD_MS_MAX}"
-                answer([replies.refused(request, Refusal("ticket", text))], 0)
+                answer([replies.refused(request, Refusal("ticket", text))], NOT_CHARGED)
             elif not request.hold_ms:
-                self._release_and_answer(admitted.replica, request.ticket, answer, [replies.done(request)], 0)
+                self._release_and_answer(admitted.replica, request.ticket, answer, [replies.done(request)], NOT_CHARGED)
             elif self._shards.budget.take(_size(request)):
                 self._reserve(admitted.replica, request, wanted, answer)
             else:
-                answer([replies.rate_limited(request)], 0)
+                answer([replies.rate_limited(request)], NOT_CHARGED)
 
     def _reserve(self, replica: Replica, request: Operation, wanted: Footprint, answer: Answer) -> None:
         """Writes that were proposed before the grant would beat the holder, so an empty entry flushes them. That is

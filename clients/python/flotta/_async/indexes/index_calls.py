@@ -37,7 +37,7 @@ async def send_query(calls: AsyncCalls, query: pb.QueryRequest, attempts: Attemp
         query.ClearField("range")  # it may be a copy of a query with other conditions
     else:
         with suppress(InvalidArgument):  # the gateway decides that, because the index may have been replaced
-            set_range(query, seen.index, seen.serialised)
+            set_range(query, seen.parsed, seen.serialised)
     reply: ScanReply = await calls.cluster.exchange(_QUERY, query, attempts, table=table)
     definition = reply.columns.index_definition
     if definition and (seen is None or definition != seen.serialised):

@@ -28,7 +28,7 @@ class DefaultSearch:
 class SeenDefinition(NamedTuple):
     """An index as the last page of a query has described it."""
 
-    index: IndexDefinition
+    parsed: IndexDefinition
     serialised: bytes
 
 
