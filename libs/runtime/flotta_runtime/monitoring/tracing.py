@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def open_tracer(endpoint: str | None, service: str, metrics: Metrics, node: str = "") -> Tracer | None:
-    """None without an endpoint. StartupError if the extra is missing."""
+    """None without an endpoint. StartupError if the extra is missing, or an `OTEL_*` variable is invalid."""
     if endpoint is None:
         return None
     try:
@@ -23,6 +23,9 @@ def open_tracer(endpoint: str | None, service: str, metrics: Metrics, node: str 
     except ImportError as error:
         text = f"otlp_endpoint needs the packages of the extra `tracing`: {error}; {how_to_install('server,tracing')}"
         raise StartupError(text) from error
-    tracer = Tracer(otlp_exporter(endpoint), service, node)
+    try:
+        tracer = Tracer(otlp_exporter(endpoint), service, node)
+    except ValueError as error:
+        raise StartupError(f"cannot start tracing: {error}") from error
     tracer.watch(metrics)
     return tracer

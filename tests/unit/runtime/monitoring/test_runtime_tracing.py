@@ -177,6 +177,39 @@ async def test_collector_may_have_a_private_ca(tmp_path: Path, monkeypatch: pyte
         assert await export_one(collector.endpoint) == [1, 0]
 
 
+@pytest.mark.parametrize("variable", ["OTEL_EXPORTER_OTLP_CERTIFICATE", "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE"])
+@pytest.mark.parametrize("name", ["missing.pem", "text.pem"])
+def test_unusable_tls_file_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, variable: str, name: str) -> None:
+    (tmp_path / "text.pem").write_text("no certificate")
+    monkeypatch.setenv(variable, str(tmp_path / name))
+    with pytest.raises(StartupError, match=f"{variable}: cannot load .*{name}"):
+        open_tracer("https://collector.invalid/v1/traces", "gateway", Metrics("test"))
+
+
+async def test_valid_client_certificate_is_accepted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    now = datetime.now(UTC)
+    (tmp_path / "client.pem").write_bytes(issue(create_ca("test", now), ["127.0.0.1"], now))
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", str(tmp_path / "client.pem"))
+    with running_collector() as collector:
+        assert await export_one(collector.endpoint) == [1, 0]
+
+
+def test_invalid_limit_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT", "many")
+    with pytest.raises(StartupError, match="OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT"):
+        open_tracer("http://collector.invalid/v1/traces", "gateway", Metrics("test"))
+
+
+async def test_malformed_header_is_not_logged(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "Authorization: Bearer s3cret")
+    with running_collector() as collector:
+        await export_one(collector.endpoint)
+    assert "name=value" in caplog.text
+    assert "s3cret" not in caplog.text
+
+
 def test_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "flotta_runtime.monitoring.otlp", None)
     assert open_tracer(None, "gateway", Metrics("test")) is None
