@@ -26,7 +26,7 @@ class FlottaError(Exception):
     the other steps.
 
     `reason` tells refusals of one class apart: compare it with an `ErrorReason`. It is empty if the class says all that
-    is known, and for most refusals of clusters up to 0.9.0."""
+    is known."""
 
     effect: Effect = Effect.NONE
     reason: str = ""

@@ -83,7 +83,7 @@ class CoordinatorSettings(GrpcSettings):
     hold_upgrade: bool = Field(
         default=False,
         description="At the first start of a new release, keep the cluster able to return to the previous "
-        "one until `flotta upgrade finish`. The hold is stored. Use the variable, because 0.9.0 rejects the key.",
+        "one until `flotta upgrade finish`. The hold is stored.",
         json_schema_extra=env("FLOTTA_HOLD_UPGRADE"),
     )
     table_replicas: int = Field(default=3, ge=1, le=16, description="Default replication factor of new tables.")

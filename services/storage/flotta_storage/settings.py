@@ -88,7 +88,7 @@ class StorageSettings(TracedSettings):
     hold_upgrade: bool = Field(
         default=False,
         description="At the first start of a new release, keep the cluster able to return to the previous "
-        "one until `flotta upgrade finish`. The hold is stored. Use the variable, because 0.9.0 rejects the key.",
+        "one until `flotta upgrade finish`. The hold is stored.",
         json_schema_extra=env("FLOTTA_HOLD_UPGRADE"),
     )
     memory_bytes: MemoryBytes = Field(

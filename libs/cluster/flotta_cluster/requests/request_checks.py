@@ -27,7 +27,7 @@ def check_size(field: str, size: int, limit: int, subject: str = "") -> None:
 
 
 def check_value_size(field: str, size: int, limit: int) -> None:
-    """Raise PayloadTooLarge if the value in `field` has too many bytes. SDKs up to 0.9.0 parse the message."""
+    """Raise PayloadTooLarge if the value in `field` has too many bytes."""
     if size > limit:
         info = ErrorInfo(ErrorReason.VALUE_TOO_LARGE, field, size, limit)
         raise PayloadTooLarge(f"{field} is {size} bytes long; the limit is {limit}", info)

@@ -59,7 +59,7 @@ def change(
     """Add and remove coordinators in one step.
 
     Start the new coordinators first, with empty data directories. The result must have 1, 3 or 5 coordinators, all of
-    them running. Removed coordinators exit. The cluster then cannot be rolled back to 0.8.0 or earlier.
+    them running. Removed coordinators exit.
 
     Examples:
         flotta coordinator change --remove c2 --remove c3
