@@ -14,6 +14,7 @@ import grpc.aio
 import httpx
 from flotta_admin import callers as admin_callers
 from flotta_admin.service import AdminService
+from flotta_cluster.features import FLOOR_RELEASE
 from flotta_cluster.hashing import shard_name
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_cluster.tables.namespaces import LOCK_NAMESPACE
@@ -378,7 +379,10 @@ class MatrixCluster:
         source = {"name": name, "table_id": f"t{self.number()}", "num_shards": 1}
         rejoin = {"table_id": self.state.table_named(name).table_id, "cluster_id": NOT_HERE, "source": source}
         mirrors = [{"name": name, "problem": "it has rows", "rejoin": rejoin}]
-        await self.call("Gateways/Announce", gateway={"gateway_id": "far", "address": "far:1", "mirrors": mirrors})
+        await self.call(
+            "Gateways/Announce",
+            gateway={"gateway_id": "far", "address": "far:1", "release": FLOOR_RELEASE, "mirrors": mirrors},
+        )
         return name
 
     async def _grant(self, credential: str, right: str, **scope: str) -> None:
