@@ -46,8 +46,9 @@ __all__ = [
     "ROLE_PRE_CANDIDATE",
     "TIME_BOUNDS_US",
     "Admission",
+    "AppliedRun",
+    "Applier",
     "BlockCounts",
-    "CallRows",
     "ClientTls",
     "DirectReads",
     "FailpointReached",
@@ -79,16 +80,12 @@ __all__ = [
     "ScanTally",
     "ServerTls",
     "SimDisk",
-    "SimpleParts",
-    "TxnRuns",
-    "WriteRun",
     "armada_rows",
     "chain_problem",
     "encode_changes",
     "key_hashes",
     "pack_round",
     "read_rows",
-    "run_simple_txn",
     "simple_txn_keys",
     "snappy_pack",
     "snappy_unpack",
@@ -516,7 +513,7 @@ def encode_changes(
 ) -> tuple[bytes, int, int, bool, int]:
     """What a run of writes has changed after the revision `after`, for clients that watch.
 
-    - `created_ms` is as `WriteRun.fold` returns it. `refused` has the positions of the writes that changed nothing, in
+    - `created_ms` is as in `AppliedRun`. `refused` has the positions of the writes that changed nothing, in
       order. The first entry has `first_revision`, and the group time before it is `before_ms`.
     - `shard` has the index of the shard and the number of shards.
     - The keys and values have at most as many `bytes`. If the answer `is_empty` so far, the first change may have more.
@@ -533,38 +530,66 @@ def armada_rows(
     Returns the number of `entries` (serialised `KeyValue`s) that fit, their encoding as the field `kvs`, and the bytes
     of all rows then. The first row always fits. `limit` 0: any number of rows. ValueError if an entry is invalid."""
 
-@final
-class WriteRun:
-    """Consecutive entries `kv.write@1` of one shard, which are applied together. The result is that of applying them
-    one by one. This is only for a shard that serves requests and whose history has no readers."""
+_Outcome: TypeAlias = tuple[int, int, bytes, bool]
+_Request: TypeAlias = tuple[bytes, bytes, bytes]
 
-    @staticmethod
-    def of(entries: Sequence[bytes], table: bytes, epoch: int, now_ms: int, has_timed_ids: bool) -> WriteRun | None:
-        """The run of these entries; None if one is another command, has another epoch, or is invalid. `now_ms` is the
-        group time before them."""
+@final
+class AppliedRun:
+    """The outcome of consecutive log entries. A run has either only writes or none."""
+
+    @property
+    def count(self) -> int:
+        """The number of entries."""
     @property
     def now_ms(self) -> int:
-        """The group time after the entries."""
+        """The group time after them."""
     @property
-    def keys(self) -> list[bytes]:
-        """The stored keys of the rows that `fold` needs: users' rows and those of request ids."""
+    def puts(self) -> list[tuple[bytes, bytes]]:
+        """Without the ledger."""
     @property
-    def indexed_at(self) -> int:
-        """The keys from this position on are those of indexed request ids."""
+    def deletes(self) -> list[bytes]: ...
     @property
-    def expired_most(self) -> int:
-        """How many keys of outdated request ids `fold` needs, the oldest first."""
-    def fold(
-        self, before: Sequence[bytes | None], expired: Sequence[bytes] | None, first_revision: int
-    ) -> tuple[list[tuple[bytes, bytes]], list[bytes], list[tuple[int, int, int, int, bool]], bytes] | None:
-        """Apply the writes. `before`: the present rows of `keys`. `expired`: keys of outdated request ids, or None to
-        remove none. `first_revision`: the revision of the first entry.
+    def ledger(self) -> bytes | None:
+        """None: no entry has written it."""
+    @property
+    def answers(self) -> dict[int, _Outcome | bytes | list[_Outcome | None]]:
+        """By position: an outcome, a serialised `Verdict`, or the outcomes of a take's grants. A finish has none, and
+        nor has a write that was simply done.
 
-        Returns the rows to put, the keys to delete, a tuple for each write that was not simply done, and for each write
-        the creation time of the row that it put, as eight bytes in the machine's order (0: it put none). The tuple has
-        the position, kind, revision and version, and whether the write repeats an earlier attempt. None if a row has an
-        unknown format.
-        ValueError if `before` has not one row for each key."""
+        An outcome is a kind, a revision, an encoded rest, and whether it repeats an earlier attempt. The rest of a
+        write's outcome is a version of eight bytes, and its violation."""
+    @property
+    def created_ms(self) -> bytes:
+        """For each write, the creation time of the row that it put, as eight bytes in the machine's order. 0: it put
+        none."""
+    @property
+    def changes(self) -> list[tuple[int, int, list[tuple[bytes, bytes | None]], None, bytes]]:
+        """The fields of a `NotedChange` for each entry that has changed users' rows, except for writes."""
+    @property
+    def touched(self) -> list[tuple[int, list[bytes]]]:
+        """In the source of a merge: revisions, and the stored keys for its history. Writes have none."""
+
+@final
+class Applier:
+    """Applies `kv.write`, `kv.txn`, `kv.take`, `kv.prepare`, `kv.decide` and `kv.finish` to a shard with this
+    `ShardState`. It stores nothing, and reads through a `ShardHost`; all methods but `apply` need only a `RowsHost`.
+
+    Exceptions of the host pass through. ValueError if an entry or a stored row is malformed."""
+
+    def __new__(cls, state: object) -> Self: ...
+    def apply(
+        self, host: object, entries: Sequence[bytes], ledger: bytes | None, revision: int, now_ms: int
+    ) -> AppliedRun:
+        """Apply the first entry, which has `revision`, and as many of the following ones as fit into its run. `ledger`
+        and `now_ms` are the shard's before them."""
+    def read_txn(self, host: object, txn: bytes, revision: int, now_ms: int) -> _Outcome:
+        """Run a serialised `flotta.txn.v1.Txn` that only reads."""
+    def earlier_outcomes(
+        self, host: object, requests: Sequence[_Request], revision: int, now_ms: int
+    ) -> list[_Outcome | None]:
+        """For each key, request id and fingerprint, the outcome if the request is repeated or untimely."""
+    def record(self, host: object, requests: Sequence[_Request], outcomes: Sequence[bytes], now_ms: int) -> AppliedRun:
+        """The puts and deletes that record an encoded outcome for each request."""
 
 @type_check_only
 class _Machine(Protocol):
@@ -731,122 +756,9 @@ class DirectReads:
         """Counts since the last call: frames by the number of reads taken from them, replies with OK, and replies with
         NOT_FOUND."""
 
-@final
-class CallRows:
-    """The users' rows of a `flotta.calls.v1.CallRound`.
-
-    `read` has the keys that calls have read, and `versions` the versions of their rows. `read_after` has keys that were
-    read as the previous round had written them. `put` and `deleted` have the changed keys."""
-
-    def __new__(
-        cls,
-        read: Sequence[bytes],
-        versions: Sequence[int],
-        read_after: Sequence[bytes],
-        put: Sequence[bytes],
-        deleted: Sequence[bytes],
-    ) -> Self: ...
-    @property
-    def keys(self) -> list[bytes]:
-        """The stored keys of all these rows."""
-    def see(self, rows: Sequence[bytes | None]) -> None:
-        """Take the next rows, in the order of `keys`. ValueError if one has an unknown format."""
-    def after(
-        self, values: Sequence[bytes], revision: int, now_ms: int, before: int
-    ) -> tuple[list[tuple[bytes, bytes]], list[bytes]] | None:
-        """The rows to put and the keys to delete. None if a row that was read has changed since. `values` are those of
-        the keys in `put`. `before` is the revision of the previous round, or 0."""
-
 def simple_txn_keys(txn: bytes) -> list[bytes] | None:
     """The stored keys of a serialised `flotta.txn.v1.Txn`, each once. None unless it is *simple*: at most 1,024
     compares of single keys, and puts, adds and deletes of distinct keys that return no rows, in at most 1 MiB."""
-
-def run_simple_txn(
-    txn: bytes, read: Callable[[list[bytes]], Sequence[bytes | None]], revision: int, now_ms: int
-) -> tuple[bytes, list[tuple[bytes, bytes | None]], list[tuple[bytes, bytes | None]]] | None:
-    """Run a transaction on the rows that `read` returns, for a few keys at a time. Returns a part of its
-    `CommitResponse` (empty if a compare does not hold), the changed rows, and the changes of the expiry index in order.
-    None if it is not simple, an add fails, or its rows are malformed or exceed 16 MiB together."""
-
-@final
-class TxnRuns:
-    """Applies runs of `kv.txn@1` and `kv.take@1` to a shard that takes no part in a merge, has no locks, and stores
-    request ids by their time."""
-
-    def __new__(cls, shard_id: str, table: str, has_tags: bool, epoch: int, index: int, count: int) -> Self: ...
-    def apply(
-        self,
-        entries: Sequence[bytes],
-        first_revision: int,
-        now_ms: int,
-        read: Callable[[list[bytes]], list[bytes | None]],
-    ) -> (
-        tuple[
-            list[tuple[bytes, bytes]],
-            list[bytes],
-            list[tuple[int, list[tuple[bytes, bytes | None]], bytes | list[bytes]]],
-        ]
-        | None
-    ):
-        """Run the entries on the rows that `read` returns. `now_ms` is the group time before them.
-
-        Returns the puts, the deletes, and for each entry its group time, the users' rows that it has changed, and its
-        answer. That is a part of a `CommitResponse` for a transaction, and the job ids of each grant for a take.
-        None: Python has to run the entries."""
-
-@final
-class SimpleParts:
-    """Applies entries of transactions across shards to a shard that takes no part in a merge.
-
-    `encoders` has its complete indexes by id, and `scan` returns their entries. An empty `ledger` means that it has
-    none."""
-
-    def __new__(
-        cls,
-        shard_id: str,
-        table: str,
-        has_tags: bool,
-        has_timed_ids: bool,
-        epoch: int,
-        index: int,
-        count: int,
-        encoders: dict[int, IndexEncoder],
-    ) -> Self: ...
-    def apply(
-        self,
-        command: str,
-        args: bytes,
-        revision: int,
-        now_ms: int,
-        ledger: bytes,
-        read: Callable[[list[bytes]], list[bytes | None]],
-        scan: _OpenStream,
-    ) -> tuple[bytes, list[tuple[bytes, bytes | None]], bytes, list[tuple[bytes, bytes | None]]] | None:
-        """Run `kv.prepare`, `kv.decide` or `kv.finish` on the rows that `read` returns. Returns the `Verdict` (empty
-        for a finish), the changed rows of users, their `Decision`, and the changes of all other rows in order.
-        None: Python has to run the command."""
-    def apply_run(
-        self,
-        payloads: Sequence[bytes],
-        revision: int,
-        now_ms: int,
-        ledger: bytes,
-        read: Callable[[list[bytes]], list[bytes | None]],
-        scan: _OpenStream,
-    ) -> (
-        tuple[
-            list[tuple[bytes, bytes]],
-            list[bytes],
-            bytes,
-            list[bytes],
-            list[tuple[int, int, list[tuple[bytes, bytes | None]], bytes]],
-            int,
-        ]
-        | None
-    ):
-        """Run consecutive log entries of those commands. `revision`: of the first one. `now_ms`: group time before it.
-        Returns the puts without the ledger, the deletes, the ledger, each entry's `Verdict`, the changes of users' rows
-        (revision, group time, rows, `Decision`), and group time. None: Python has to run one of the entries."""
 
 class LogCorruption(Exception):
     """The log is corrupt before its end. The text names file and offset. A torn last frame is not corruption."""

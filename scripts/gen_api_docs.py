@@ -101,7 +101,10 @@ EMBEDDED = Reference(
     hidden=frozenset(
         {
             *("CommandTxn.own", "CommandTxn.end", "Snapshot.row", "Snapshot.put", "Snapshot.delete", "Snapshot.clear"),
-            *(f"Registry.{name}" for name in ("vector", "bulk", "bulk_handlers", "on_members", "members_hooks")),
+            *(
+                f"Registry.{name}"
+                for name in ("vector", "bulk", "bulk_handler", "bulk_wires", "on_members", "members_hooks")
+            ),
             *(f"Registry.{name}" for name in ("call", "functions", "handlers", "is_quick", "keep_row", "kept_rows")),
         }
     ),

@@ -5,8 +5,8 @@
 //! decoder, the target makes a right one, or nothing would ever come past it.
 #![allow(dead_code)]
 
-#[path = "targets/cross_shard_entries.rs"]
-pub mod cross_shard_entries;
+#[path = "targets/applier.rs"]
+pub mod applier;
 #[path = "targets/fast_path_operations.rs"]
 pub mod fast_path_operations;
 #[path = "targets/fast_path_pages.rs"]
@@ -29,8 +29,6 @@ pub mod rpc_headers;
 pub mod rpc_pipeline;
 #[path = "targets/tls_files.rs"]
 pub mod tls_files;
-#[path = "targets/txn_runs.rs"]
-pub mod txn_runs;
 
 #[allow(clippy::duplicate_mod)] // the test suite has it too, but the fuzzer is built without the suite
 #[path = "../tests/suite/common/host_options.rs"]
@@ -43,8 +41,6 @@ use flotta_native::fast_path::puts::Put;
 use flotta_native::fast_path::request::{read, Limits, Method, Request};
 use flotta_native::fast_path::routes::Table;
 use flotta_native::kv::commit_messages::{read_finish, Decide, Part};
-use flotta_native::kv::stored::Outcome;
-use flotta_native::kv::writes::Run;
 use flotta_native::link::wire as link;
 use flotta_native::proto::{bytes_in, Fields, Value};
 use flotta_native::raft::frame::{self, Parsed};
@@ -56,11 +52,10 @@ use flotta_native::raft::wire;
 use flotta_native::rpc::codec::{unpack, Encoding};
 use flotta_native::rpc::deframer::Deframer;
 use flotta_native::rpc::frames::Frames;
-use std::collections::BTreeMap;
 
 pub type Target = fn(&[u8]);
 pub const ALL: &[(&str, Target)] = &[
-    ("kv_writes", kv_writes),
+    ("applier", applier::check),
     ("link_wire", link_wire),
     ("cross_shard", cross_shard),
     ("fast_path_requests", fast_path_requests),
@@ -70,7 +65,6 @@ pub const ALL: &[(&str, Target)] = &[
     ("raft_log", raft_log),
     ("rpc_frames", rpc_frames),
     ("rpc_messages", rpc_messages),
-    ("cross_shard_entries", cross_shard_entries::check),
     ("index_entries", index_entries::check),
     ("kv_entries", kv_entries::check),
     ("kv_rows", kv_rows::check),
@@ -81,57 +75,7 @@ pub const ALL: &[(&str, Target)] = &[
     ("rpc_headers", rpc_headers::check),
     ("rpc_pipeline", rpc_pipeline::check),
     ("tls_files", tls_files::check),
-    ("txn_runs", txn_runs::check),
 ];
-
-/// Log entries of a shard, `length u16 | entry` each. Folded as one run or one by one they leave the same rows and come
-/// to the same.
-pub fn kv_writes(input: &[u8]) {
-    let entries = input::items(input);
-    let mut whole = Shard::default();
-    if let Some(outcomes) = whole.apply(&entries) {
-        let mut cut = Shard::default();
-        let one_by_one: Vec<_> = entries.iter().filter_map(|entry| cut.apply(&[entry])).flatten().collect();
-        assert_eq!(outcomes, one_by_one);
-        assert_eq!(whole, cut);
-    }
-}
-
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Shard {
-    rows: BTreeMap<Vec<u8>, Vec<u8>>,
-    now_ms: u64,
-    entries: u64,
-}
-
-impl Shard {
-    /// What each entry came to, if it was not simply done. `None`, and nothing has changed, if they are not folded.
-    fn apply(&mut self, entries: &[&[u8]]) -> Option<Vec<Option<(Outcome, bool)>>> {
-        let (run, keys) = Run::of(entries.iter().copied(), b"default", 1, self.now_ms, true)?;
-        let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-        let before: Vec<Option<&[u8]>> =
-            keys.iter().map(|key| self.rows.get(*key).map(Vec::as_slice)).collect();
-        let end = [b"qx", &run.now_ms.saturating_sub(600_000 - 1).to_be_bytes()[..]].concat();
-        let expired: Vec<&[u8]> = self
-            .rows
-            .range(b"qx".to_vec()..end)
-            .map(|(key, _)| key.as_slice())
-            .take(run.expired_most())
-            .collect();
-        let folded = run.fold(entries, &keys, &before, Some(&expired), self.entries + 1)?;
-        let mut outcomes = vec![None; entries.len()];
-        for (position, outcome, duplicate) in folded.others {
-            outcomes[position] = Some((outcome, duplicate));
-        }
-        for key in &folded.changes.deletes {
-            self.rows.remove(key);
-        }
-        self.rows.extend(folded.changes.puts);
-        self.now_ms = run.now_ms;
-        self.entries += entries.len() as u64;
-        Some(outcomes)
-    }
-}
 
 const NODE: u32 = 2;
 const SALT: u64 = 99;

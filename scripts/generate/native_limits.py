@@ -26,7 +26,6 @@ LIMITS = {
         "SCAN_ROWS_MAX": "usize",
         "SIMPLE_TXN_BYTES_MAX": "usize",
         "SIMPLE_TXN_ITEMS_MAX": "usize",
-        "SIMPLE_TXN_READ_BYTES_MAX": "usize",
         "TTL_MS_MAX": "u64",
     },
     "flotta_cluster.requests.row_digest": {"DIGEST_BYTES": "usize"},
@@ -46,9 +45,17 @@ LIMITS = {
     "flotta_storage.core.ledger": {"ATTEMPT_ID_BYTES": "usize"},
     "flotta_storage.core.rows": {"READ_AT_ONCE": "usize"},
     "flotta_storage.core.timed_ids": {"PROMPT_MS": "u64"},
+    "flotta_storage.core.txn_limits": {
+        "ANSWER_BYTES_MAX": "usize",
+        "GET_BYTES": "usize",
+        "KEPT_ANSWER_BYTES_MAX": "usize",
+        "PASSED_MAX": "usize",
+        "RANGE_ROWS_MAX": "usize",
+        "READ_BYTES_MAX": "usize",
+        "REWRITTEN_BYTES_MAX": "usize",
+    },
     "flotta_storage.cross_shard.part_commands": {"PARTS_BYTES_MAX": "u64", "PARTS_MAX": "usize"},
     "flotta_storage.scans.scan_checks": {"MERGED_SHARDS_MAX": "usize", "SCAN_BYTES_MAX": "usize"},
-    "flotta_storage.txns.txn_steps": {"READ_BYTES_MAX": "usize"},
 }
 
 

@@ -15,8 +15,9 @@ from typing import Any
 import pytest
 from flotta_replica.engine import block_scans
 
+from tests.harness.storage.model.registry import model_registry
 from tests.releases.record import record
-from tests.releases.recording import release_shards
+from tests.releases.recording import release_replica, release_shards
 from tests.releases.recording import release_wire as wire
 from tests.releases.recording.release_log import (
     SUFFIX,
@@ -112,6 +113,17 @@ def test_log_replays_to_the_recorded_state(log: RecordedLog, tmp_path: Path) -> 
     replay = Replay(log, "simulated", tmp_path)
     for last in singly(log):
         replay.apply_to(last)
+    replay.compare_results()
+    replay.replica.close()
+
+
+def test_the_model_of_the_applier_replays_to_the_recorded_state(
+    log: RecordedLog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """So a random log on which the applier agrees with the model has the results of these releases."""
+    monkeypatch.setattr(release_replica, "new_registry", model_registry)
+    replay = Replay(log, "simulated", tmp_path)
+    replay.apply_to(log.marks[-1].applied)
     replay.compare_results()
     replay.replica.close()
 

@@ -10,9 +10,11 @@ from typing import NamedTuple
 import pytest
 from flotta_proto.flotta import cross_shard_pb2 as pb
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
-from flotta_replica.api import Command
+from flotta_replica.api import BulkResult, Command
 from flotta_replica.codec import encode_value
 from flotta_replica.overlay import Layer
+from flotta_storage.applier import runs
+from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.ledger import UNUSED, read_ledger
@@ -27,12 +29,16 @@ NOW_MS = 1 << 40
 KEY = b"b"  # a split gives it to the child
 HOME, OTHER = 0, 1  # tables; a shard's group is its table, or 2 more once the key has moved
 PREPARES_MAX = 3
+KEPT_ROWS = new_registry().kept_rows
 TXN = {"success": [{"put": {"key": KEY, "value": b"v"}}]}
 
 
 class Rows(dict):
     def multi_get(self, wanted):
         return [self.get(key) for key in wanted]
+
+    def due(self, low, high, end, limit):
+        return [key for key, _ in self.scan(low, high, limit=limit)]
 
     def scan(self, low, high, *, reverse=False, limit=None):
         return iter(sorted((row for row in self.items() if low <= row[0] < high), reverse=reverse)[:limit])
@@ -49,12 +55,21 @@ class ProtocolState(NamedTuple):
 
 
 @cache
-def apply(rows, handler, args, revision, *version):
+def apply(rows, handler, args, revision):
     """The rows after an entry, its result, and whether it has changed a key."""
     layer = Layer(Rows(rows))
-    result = handler(layer, Command(revision, revision, NOW_MS, args), *version)
+    result = handler(layer, Command(revision, revision, NOW_MS, args))
     after = {**dict(rows), **layer.written()}
     return frozenset(row for row in after.items() if row[1] is not None), result, bool(layer.notes)
+
+
+@cache
+def apply_natively(rows, encode, args, revision):
+    """Like `apply`, for a command of the applier."""
+    view = Rows(rows)
+    made = runs.apply_run(view, {key: view.get(key) for key in KEPT_ROWS}, [encode(NOW_MS, args)], revision, NOW_MS)
+    after = {**view, **dict(made.puts), **dict.fromkeys(made.deletes)}
+    return frozenset(row for row in after.items() if row[1] is not None), made.results[0], bool(made.notes)
 
 
 @cache
@@ -93,11 +108,12 @@ def deliver(world, kind, attempt, group, detail):
     is_awaited, following = world.waiting[number] == kind, None
     if kind == "prepare":
         args = message(kind, attempt=attempt, group=group)
-        after, verdict, _ = apply(rows, part_commands.prepare, args, 10 + world.prepares, 2)
+        after, verdict, _ = apply_natively(rows, part_commands.prepare_payloads[2], args, 10 + world.prepares)
         world = world._replace(prepares=world.prepares + (after != rows))
         following = None if verdict.kind == Verdict.STALE else ("decide", verdict.vote.SerializeToString())
     elif kind == "decide":
-        after, verdict, wrote = apply(rows, home_commands.decide, message(kind, attempt=attempt, vote=detail), 5, 2)
+        args = message(kind, attempt=attempt, vote=detail)
+        after, verdict, wrote = apply_natively(rows, home_commands.decide_payloads[2], args, 5)
         is_refused = world.is_refused or verdict.kind == Verdict.CONFLICT
         world = world._replace(commits=world.commits + wrote, is_refused=is_refused)
         following = ("finish", verdict.decision.SerializeToString())
@@ -105,7 +121,8 @@ def deliver(world, kind, attempt, group, detail):
         after, decisions, _ = apply(rows, home_commands.fence, message(kind, attempt=attempt), 5)
         is_awaited, following = True, ("finish", b"".join(one.SerializeToString() for one in decisions))
     else:
-        after, _, wrote = apply(rows, part_commands.finish, message(kind, attempt=attempt, decision=detail), 5)
+        args = message(kind, attempt=attempt, decision=detail)
+        after, _, wrote = apply_natively(rows, part_commands.finish_payload, args, 5)
         world = world._replace(stored=world.stored + wrote)
     world = world._replace(shards=with_item(world.shards, at, after))
     yield world
@@ -154,6 +171,7 @@ def steps(world, table, how):
 def explore(table, how):
     """The number of worlds. AssertionError for the first one that is wrong."""
     apply.cache_clear()
+    apply_natively.cache_clear()
     first = ProtocolState((*(frozenset(new_shard_rows("first", f"t{one}", 0, 1)) for one in (HOME, OTHER)), None, None))
     seen, left = {first}, [first]
     while left:
@@ -174,10 +192,10 @@ def test_transaction_is_atomic_and_applied_once_during_resharding(table, how):
     assert explore(table, how) > 500
 
 
-def decide_without_its_decision(overlay, command, version, decide=home_commands.decide):
-    if read_state(overlay).epoch > 1:
-        return Verdict(kind=Verdict.STALE)
-    return decide(overlay, command, version)
+def decide_without_its_decision(view, kept, payloads, revision, now_ms, apply_run=runs.apply_run):
+    if b"kv.decide" in payloads[0] and read_state(view).epoch > 1:
+        return BulkResult([], [], [Verdict(kind=Verdict.STALE)], now_ms)
+    return apply_run(view, kept, payloads, revision, now_ms)
 
 
 @pytest.mark.parametrize(
@@ -186,7 +204,7 @@ def decide_without_its_decision(overlay, command, version, decide=home_commands.
         (OTHER, "split", split_commands, "read_ledger", lambda overlay: UNUSED),
         (OTHER, "merge", merge_source, "read_ledger", lambda overlay: UNUSED),
         (HOME, "merge", merge_source, "read_ledger", lambda overlay: UNUSED),
-        (HOME, "split", home_commands, "decide", decide_without_its_decision),
+        (HOME, "split", runs, "apply_run", decide_without_its_decision),
     ],
     ids=["split with a part", "seal with a part", "seal with a decision", "decide overlooks its decision"],
 )

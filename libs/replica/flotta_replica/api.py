@@ -201,7 +201,7 @@ VectorHandler = Callable[[Overlay, Sequence[Command]], list[Any]]
 
 
 class BulkResult(NamedTuple):
-    """The outcome of all entries that a bulk handler was given."""
+    """The outcome of the entries that a bulk handler has applied."""
 
     puts: list[Row]  # no key may be in `deletes` too
     deletes: list[bytes]  # no row that is kept in memory
@@ -211,10 +211,10 @@ class BulkResult(NamedTuple):
     notes: Sequence[Any] | None = None  # for `Recorder.applied`; None: `Recorder.applied_in_bulk` gets the entries
 
 
-BulkHandler = Callable[[LiveView, Mapping[bytes, bytes | None], Sequence[bytes], int, int], BulkResult | None]
-"""(view, kept rows, payloads, revision of the first entry, group time before it): a faster way to apply entries that
-are much alike. The outcome must be exactly that of the commands' own handlers. With None the handler declines, and the
-commands' own handlers run instead."""
+BulkHandler = Callable[[View, Mapping[bytes, bytes | None], Sequence[bytes], int, int], BulkResult]
+"""(view, kept rows, payloads, revision of the first entry, group time before it): applies the first entry, which calls
+one of its commands, and as many of the following ones as it likes. The outcome must not depend on how many those are.
+The view is a `LiveView`, unless it is a `CorruptView`."""
 
 
 class WriteFollower(Protocol):

@@ -37,6 +37,13 @@ def wire_name(name: str, version: int) -> bytes:
     return f"{name}@{version}".encode()
 
 
+def wire_of(payload: bytes) -> bytes:
+    """The wire name of a log entry's command; empty if the entry is no command."""
+    if len(payload) < NAME_AT or payload[0] != FORMAT_COMMAND:
+        return b""
+    return payload[NAME_AT : NAME_AT + payload[NAME_AT - 1]]
+
+
 def command_head(name: str, version: int) -> Callable[[int], bytes]:
     """A function that makes the beginning of a command's entries, up to the arguments, from a stamp."""
     wire = wire_name(name, version)

@@ -3,25 +3,19 @@ id) with the outcome of its first run.
 
 A row answers retries for `window_ms` of group time. After that it counts as absent, even while it is still stored.
 Later writes with request ids remove a few such outdated rows each, and `sweep` removes many; an index ordered by time
-finds them. On storage nodes the native code does all this for most runs of writes (docs/adr/0045), so a change is made
-in both places.
+finds them. This module has the formats. The applier looks up and records ids (`native/src/kv/apply/request_ids.rs`).
 
-Invariants: no clock is read here. Which command removes which row depends on the commands alone, never on how they were
-grouped. A row and its index row are always written and deleted together.
+Invariants: no clock is read here. A row and its index row are always written and deleted together.
 """
 
 from __future__ import annotations
 
-import heapq
 import struct
-from dataclasses import dataclass
-from enum import Enum
 from hashlib import blake2b
-from typing import Final, Literal
 
 from flotta_cluster.requests.request_limits import REQUEST_ID_BYTES_MAX
 
-from flotta_replica.api import LiveView, Overlay
+from flotta_replica.api import LiveView, Overlay, View
 from flotta_replica.keys import DEDUP
 
 ROWS = DEDUP + b"r"
@@ -37,30 +31,6 @@ _TIME = struct.Struct(">Q")
 _PREFIX = len(EXPIRY)
 _TIME_END = _PREFIX + _TIME.size
 _OUTCOME_AT = _TIME.size + FINGERPRINT_BYTES
-
-
-class _Verdict(Enum):
-    """A request id is new, or was used for another request."""
-
-    FRESH = "fresh"
-    CONFLICT = "conflict"
-
-
-FRESH: Final = _Verdict.FRESH
-"""The request id is new within the window: run the command, then `record` its outcome, also if it is a rejection."""
-CONFLICT: Final = _Verdict.CONFLICT
-"""The request id was used for a different request: refuse, and record nothing."""
-
-
-@dataclass(frozen=True, slots=True)
-class Duplicate:
-    """The outcome of the first run, which answers the retry."""
-
-    outcome: bytes
-    recorded_ms: int
-
-
-Seen = Literal[_Verdict.FRESH, _Verdict.CONFLICT] | Duplicate
 
 
 def fingerprint(*parts: bytes) -> bytes:
@@ -119,90 +89,18 @@ def decode_record(row: bytes) -> tuple[int, bytes, bytes]:
     return _TIME.unpack_from(row)[0], row[_TIME.size : _OUTCOME_AT], row[_OUTCOME_AT:]
 
 
-class DedupRun:
-    """Deduplicates consecutive commands. `last_ms` is the group time of the last one. `commands` is the largest number
-    of calls of `record`; with more calls, the removed rows would depend on how commands are grouped. With
-    `sweeping=False` no outdated row is removed."""
-
-    def __init__(
-        self, overlay: Overlay, window_ms: int, *, last_ms: int, commands: int = 1, sweeping: bool = True
-    ) -> None:
-        if window_ms < 1:
-            raise ValueError(f"window_ms {window_ms} must be positive")
-        self._overlay = overlay
-        self._window_ms = window_ms
-        self._last_ms = last_ms
-        self._commands = commands
-        self._sweeping = sweeping
-        self._expiring: list[bytes] | None = None  # a heap of the index keys that may be outdated
-        self._removed: set[bytes] = set()
-
-    def lookup(self, row: bytes, fingerprint: bytes, now_ms: int) -> Seen:
-        stored = self._overlay.get(row)
-        if stored is None:
-            return FRESH
-        recorded_ms = _TIME.unpack_from(stored)[0]
-        if recorded_ms + self._window_ms <= now_ms:
-            return FRESH
-        if stored[_TIME.size : _OUTCOME_AT] != fingerprint:
-            return CONFLICT
-        return Duplicate(stored[_OUTCOME_AT:], recorded_ms)
-
-    def record(self, row: bytes, fingerprint: bytes, outcome: bytes, now_ms: int) -> None:
-        """Store the outcome of a command for which `lookup` returned FRESH, and remove a few outdated rows. Call it
-        once for each command."""
-        if len(fingerprint) != FINGERPRINT_BYTES:
-            raise ValueError(f"fingerprint of {len(fingerprint)} bytes, it must have {FINGERPRINT_BYTES}")
-        if self._sweeping:
-            self._sweep(now_ms, SWEPT_PER_RECORD)
-        before = self._overlay.get(row)
-        if before is not None:
-            self._remove_index(expiry_key(_TIME.unpack_from(before)[0], row))
-        index = expiry_key(now_ms, row)
-        self._overlay.put(row, encode_record(now_ms, fingerprint, outcome))
-        self._overlay.put(index, b"")
-        self._removed.discard(index)
-        if self._sweeping:
-            heapq.heappush(self._heap(), index)
-
-    def _heap(self) -> list[bytes]:
-        if self._expiring is None:
-            # Each record removes at most SWEPT_PER_RECORD rows and makes one index row stale, so these are enough.
-            most = self._commands * (SWEPT_PER_RECORD + 1)
-            self._expiring = _expired(self._overlay, self._window_ms, self._last_ms, most)
-        return self._expiring
-
-    def _sweep(self, now_ms: int, most: int) -> None:
-        heap = self._heap()
-        swept = 0
-        while swept < most and heap:
-            index = heap[0]
-            if _TIME.unpack_from(index, _PREFIX)[0] + self._window_ms > now_ms:
-                return
-            heapq.heappop(heap)
-            if index in self._removed:
-                continue
-            self._overlay.delete(row_of_expiry_key(index))
-            self._remove_index(index)
-            swept += 1
-
-    def _remove_index(self, index: bytes) -> None:
-        self._overlay.delete(index)
-        self._removed.add(index)
-
-
 def sweep(overlay: Overlay, window_ms: int, now_ms: int, limit: int) -> int:
     """Remove up to `limit` outdated rows, and return how many. For a command that records no outcome itself."""
-    expired = _expired(overlay, window_ms, now_ms, limit)
+    expired = outdated_keys(overlay, window_ms, now_ms, limit)
     for index in expired:
         overlay.delete(row_of_expiry_key(index))
         overlay.delete(index)
     return len(expired)
 
 
-def _expired(overlay: Overlay, window_ms: int, now_ms: int, limit: int) -> list[bytes]:
+def outdated_keys(view: View, window_ms: int, now_ms: int, limit: int) -> list[bytes]:
     """The first index keys that are outdated at `now_ms`, in order."""
-    return [key for key, _ in overlay.scan(EXPIRY, _expired_before(window_ms, now_ms), limit=limit)]
+    return [key for key, _ in view.scan(EXPIRY, _expired_before(window_ms, now_ms), limit=limit)]
 
 
 def expired_rows(view: LiveView, window_ms: int, now_ms: int, limit: int) -> list[bytes]:

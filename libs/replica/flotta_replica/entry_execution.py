@@ -1,10 +1,9 @@
-"""Runs log entries that no bulk handler takes, and collects what their commands write. The machine stores it later."""
+"""Runs log entries with their vector handlers, and collects what these write. The machine stores it later."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import groupby
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 from flotta_consensus.api import EntryKind, LogEntry, Members
 
@@ -139,33 +138,3 @@ class EntryExecutor:
         for hook in self._registry.members_hooks:
             hook(overlay, entry.index, before, after)
         return after
-
-
-SLICE_ENTRIES: Final = 64
-RUN_ENTRIES: Final = 4  # with fewer entries of one command, a separate write costs more than it saves
-
-
-def slices_of(entries: Sequence[LogEntry]) -> Iterator[Sequence[LogEntry]]:
-    """Cut long runs of entries into slices that can be applied fast. A replica that catches up gets thousands of
-    entries at once. Many entries of one command in a row form a slice of their own, so that a bulk handler
-    (`api.BulkHandler`) can take it. The entries between such runs form short slices, because each scan by a command has
-    to sort the earlier writes of its slice."""
-    begin = at = 0
-    for _, run in groupby(entries, key=_command_of):
-        count = sum(1 for _ in run)
-        if count >= RUN_ENTRIES or at + count - begin > SLICE_ENTRIES:
-            if begin < at:
-                yield entries[begin:at]
-            begin = at
-        at += count
-        if count >= RUN_ENTRIES:
-            yield entries[begin:at]
-            begin = at
-    if begin < at:
-        yield entries[begin:at]
-
-
-def _command_of(entry: LogEntry) -> bytes:
-    if entry.kind is not EntryKind.NORMAL or len(entry.payload) < NAME_AT:
-        return b""
-    return entry.payload[NAME_AT : NAME_AT + entry.payload[NAME_AT - 1]]

@@ -1,8 +1,8 @@
 """The state machine of one replica: applies log entries to its rows, and flushes, snapshots and restores them.
 
 Invariants:
-- Rows, applied index, term, members and group time change together in one engine write. A long `apply_many` makes
-  several writes (`slices_of`), each of whole entries.
+- Rows, applied index, term, members and group time change together in one engine write. An `apply_many` may make
+  several writes, each of whole entries.
 - Entries are applied in index order, each once. Any other entry changes no row, and counts as a failed apply.
 - Revisions only grow. The command `flotta.revisions` raises the revision base.
 - Group time is the greatest stamp so far. It never goes back, and no clock is read here.
@@ -18,25 +18,19 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple
+from itertools import chain
+from typing import Any, Final, NamedTuple
 
 from flotta_consensus.api import EntryKind, EntryRun, Failpoints, LogEntry, Members, NoFailpoints, StateCorrupt
 from flotta_native import BlockCounts
 
 from flotta_replica import keys
-from flotta_replica.api import Engine, FrozenView, LiveView, Recorder, Row, SlicedView, View, WriteFollower
+from flotta_replica.api import BulkHandler, Engine, FrozenView, LiveView, Recorder, Row, SlicedView, View, WriteFollower
+from flotta_replica.codec import wire_of
 from flotta_replica.durable_index import DurableIndex
 from flotta_replica.engine.gaps import FrozenGapView, Gaps, GapView
 from flotta_replica.engine.read_errors import CorruptView, RemovedView
-from flotta_replica.entry_execution import (
-    RUN_ENTRIES,
-    SLICE_ENTRIES,
-    EntryExecutor,
-    Execution,
-    PreparedEntry,
-    PreparedWrite,
-    slices_of,
-)
+from flotta_replica.entry_execution import EntryExecutor, Execution, PreparedEntry, PreparedWrite
 from flotta_replica.errors import MachineError
 from flotta_replica.generations import check_name, current, drop, generations, space_of, sweep
 from flotta_replica.machine_header import Header, encode_members, encode_state, read_header
@@ -45,6 +39,12 @@ from flotta_replica.registry import Registry
 from flotta_replica.snapshot import FrozenSnapshot, MachineSink
 
 _NORMAL = EntryKind.NORMAL
+
+SLICE_ENTRIES: Final = 64
+"""Vector handlers hold every row that they read until the write, so they get at most this many entries at a time."""
+BULK_GROWTH: Final = 8
+"""A bulk handler may work on all entries that it gets, and then apply only a few. So it gets at most this many times
+as many as it has just applied."""
 
 
 class _Breakpoint(NamedTuple):
@@ -72,7 +72,6 @@ class Machine:
         self.name = space
         self._registry = registry
         self._executor = EntryExecutor(space, registry)
-        self._bulk_handlers = registry.bulk_handlers
         self._failpoints = failpoints
         self._generation = generation
         self._space = space_of(space, generation)
@@ -263,16 +262,7 @@ class Machine:
         try:
             if ahead is not None and ahead.matches(entries, self._header):
                 return self._write(ahead.execution, ahead.prepared)
-            if (done := self._apply_bulk(entries)) is not None:  # the usual case, so it is tried before slicing
-                return done
-            slices = list(slices_of(entries)) if len(entries) > RUN_ENTRIES else [entries]
-            if len(slices) == 1:
-                return self._apply_commands(entries)
-            results: list[Any] = []
-            for part in slices:
-                done = self._apply_bulk(part)
-                results += self._apply_commands(part) if done is None else done
-            return results
+            return self._apply_slices(entries)
         except BaseException as error:
             self._dead = f"an apply failed ({type(error).__name__}: {error})"
             self._is_corrupt = isinstance(error, StateCorrupt)
@@ -290,29 +280,46 @@ class Machine:
         if self._dead is not None:
             raise MachineError(f"machine {self.name} accepts no more entries: {self._dead}")
 
-    def _apply_bulk(self, entries: Sequence[LogEntry]) -> Sequence[Any] | None:
-        """Apply all entries with the first bulk handler that can take them. None: no handler can, and nothing has
-        changed."""
+    def _apply_slices(self, entries: Sequence[LogEntry]) -> Sequence[Any]:
+        """Each slice of the entries is one write."""
+        before = self._header.index
+        payloads = _payloads_of(entries, before + 1)
+        handler = self._registry.bulk_handler
+        wires = self._registry.bulk_wires
+        bulk_entries_max = len(entries)
+        slices: list[Sequence[Any]] = []
+        while (start := self._header.index - before) < len(entries):
+            if handler is not None and wire_of(payloads[start]) in wires:
+                results = self._apply_bulk(handler, entries, start, payloads[start : start + bulk_entries_max])
+                bulk_entries_max = BULK_GROWTH * len(results)
+            else:
+                end = min(start + SLICE_ENTRIES, len(entries))
+                end = next((at for at in range(start + 1, end) if wire_of(payloads[at]) in wires), end)
+                execution = self._execute(entries[start:end])
+                results = self._write(execution, self._prepare(execution))
+            slices.append(results)
+        return slices[0] if len(slices) == 1 else list(chain.from_iterable(slices))
+
+    def _apply_bulk(
+        self, handler: BulkHandler, entries: Sequence[LogEntry], start: int, payloads: Sequence[bytes]
+    ) -> Sequence[Any]:
+        """Apply the first of `payloads`, which belongs to the entry at `start`, and any number of the others."""
         header = self._header
-        first = header.index + 1
-        payloads = _payloads_of(entries, first)
-        if payloads is None:
-            return None
-        made = None
-        for handler in self._bulk_handlers:
-            try:
-                made = handler(self._view, self._kept, payloads, header.revision_base + first, header.group_time_ms)
-            except StateCorrupt:
-                if not self._spares_lost_rows():
-                    raise
-                continue  # the commands' own handlers run without the lost rows
-            if made is not None:
-                break
-        if made is None:
-            return None
-        after = Header(
-            header.index + len(payloads), entries[-1].term, made.now_ms, header.revision_base, header.members
-        )
+        revision = header.revision_base + header.index + 1
+        try:
+            made = handler(self._view, self._kept, payloads, revision, header.group_time_ms)
+        except StateCorrupt:
+            if not self._spares_lost_rows():
+                raise
+            self.follower = None
+            made = handler(CorruptView(self._view), self._kept, payloads, revision, header.group_time_ms)
+        count = len(made.results)
+        if not 0 < count <= len(payloads):
+            raise MachineError(
+                f"machine {self.name}: the bulk handler gave {count} results for {len(payloads)} entries"
+            )
+        term = entries[start + count - 1].term
+        after = Header(header.index + count, term, made.now_ms, header.revision_base, header.members)
         state = encode_state(after.index, after.term, after.group_time_ms, after.revision_base)
         made.puts.insert(0, (keys.META_STATE, state))  # after a large row, it would make the batch grow by copying
         self._failpoints.reach("machine.apply_before_write")
@@ -323,7 +330,7 @@ class Machine:
         self._header = after
         self._failpoints.reach("machine.apply_written")
         if self._recorder is not None and made.notes is None:
-            self._recorder.applied_in_bulk(header.revision_base + first, header.group_time_ms, payloads, made.results)
+            self._recorder.applied_in_bulk(revision, header.group_time_ms, payloads[:count], made.results)
         if self._recorder is not None and made.notes is not None:
             self._recorder.applied(made.notes)
         if self.follower is not None:
@@ -331,15 +338,6 @@ class Machine:
         if made.kept:
             self._report_kept(made.kept)
         return made.results
-
-    def _apply_commands(self, entries: Sequence[LogEntry]) -> list[Any]:
-        """Apply entries with the handlers of their commands. A handler holds every row that it reads until the write,
-        so it gets a few entries at a time."""
-        results: list[Any] = []
-        for start in range(0, len(entries), SLICE_ENTRIES):
-            execution = self._execute(entries[start : start + SLICE_ENTRIES])
-            results += self._write(execution, self._prepare(execution))
-        return results
 
     def _execute(self, entries: Sequence[LogEntry]) -> Execution:
         try:
@@ -499,12 +497,12 @@ class Machine:
         drop(self._engine, self.name, generations(self._engine, self.name))
 
 
-def _payloads_of(entries: Sequence[LogEntry], first: int) -> Sequence[bytes] | None:
-    """None unless all entries are commands, and their indexes count up from `first`."""
-    if isinstance(entries, EntryRun):
-        return entries.payloads if entries.first == first else None
-    payloads = [entry.payload for at, entry in enumerate(entries, first) if entry.index == at and entry.kind is _NORMAL]
-    return payloads if len(payloads) == len(entries) else None
+def _payloads_of(entries: Sequence[LogEntry], first: int) -> Sequence[bytes]:
+    """Empty for an entry that is no command, or whose index does not count up from `first`."""
+    if isinstance(entries, EntryRun) and entries.first == first:
+        return entries.payloads
+    numbered = enumerate(entries, first)
+    return [entry.payload if entry.index == at and entry.kind is _NORMAL else b"" for at, entry in numbered]
 
 
 def _place_of(payload: bytes, entries: Sequence[LogEntry]) -> int | None:

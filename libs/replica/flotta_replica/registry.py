@@ -1,7 +1,7 @@
 """The commands that replicas know, by name and version.
 
 An *ordinary* command (`command`) is a function that gets a transaction. Only the leader runs it, and logs what it
-wrote. Log entries name the other commands (`vector`), and every replica runs them.
+wrote. Log entries name the other commands (`vector`, `bulk`), and every replica runs them.
 
 A released `name@version` never changes. To change what a command does, register the next version beside it.
 
@@ -15,7 +15,7 @@ from __future__ import annotations
 import inspect
 import struct
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import FunctionType
 from typing import Any, TypeVar
 
@@ -67,7 +67,8 @@ class Registry:
         self.members_hooks: list[MembersHook] = []
         self.term_hooks: list[TermHook] = []
         self.kept_rows: list[bytes] = []
-        self.bulk_handlers: list[BulkHandler] = []
+        self.bulk_handler: BulkHandler | None = None
+        self.bulk_wires: frozenset[bytes] = frozenset()
         self.vector(TIME_COMMAND)(lambda overlay, commands: [command.now_ms for command in commands])
         self.vector(RAISE_REVISIONS)(lambda overlay, commands: [_GAP.unpack(command.args)[0] for command in commands])
 
@@ -110,17 +111,21 @@ class Registry:
 
         def register(handler: VectorHandler) -> VectorHandler:
             wire = wire_name(name, version)
-            if wire in self.handlers:
+            if wire in self.handlers or wire in self.bulk_wires:
                 raise ValueError(f"command {wire.decode()} is registered twice")
             self.handlers[wire] = handler
             return handler
 
         return register
 
-    def bulk(self, handler: BulkHandler) -> BulkHandler:
-        """Register a handler that is asked first, for all entries at once; see `api.BulkHandler`."""
-        self.bulk_handlers.append(handler)
-        return handler
+    def bulk(self, handler: BulkHandler, commands: Iterable[tuple[str, int]]) -> None:
+        """Register the one handler that applies a mix of `commands` at once; see `api.BulkHandler`. They are given by
+        name and version."""
+        wires = frozenset(wire_name(name, version) for name, version in commands)
+        if self.bulk_handler is not None or not wires.isdisjoint(self.handlers):
+            raise ValueError("a registry has one bulk handler, and its commands have no other")
+        self.bulk_handler = handler
+        self.bulk_wires = wires
 
     def on_members(self, hook: MembersHook) -> MembersHook:
         """Register a hook for changes of the group's members. It runs in the batch that applies the change."""
@@ -138,7 +143,7 @@ class Registry:
 
     def names(self) -> list[str]:
         """Every command as `name@version`, sorted. The registry's own, such as `flotta.time@1`, are included."""
-        return sorted([*self._functions, *(wire.decode() for wire in self.handlers)])
+        return sorted([*self._functions, *(wire.decode() for wire in (*self.handlers, *self.bulk_wires))])
 
     def functions(self) -> Mapping[str, Callable[..., Any]]:
         """The functions of all ordinary commands, by `name@version`."""

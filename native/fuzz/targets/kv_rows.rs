@@ -2,21 +2,18 @@
 
 use flotta_native::fast_path::get_run::GetRun;
 use flotta_native::kv::armada::{self, Chunk};
-use flotta_native::kv::calls::{CallRows, Touched};
 use flotta_native::kv::scan::{self, Capacity, Wanted};
-use flotta_native::kv::stored::{id_by_time_key, split_id_by_time_key, Answer, Head, ROW_HEAD};
-use flotta_native::kv::txn::SimpleTxn;
+use flotta_native::kv::stored::{id_by_time_key, split_id_by_time_key, Head, ROW_HEAD};
 use flotta_native::proto::{bytes_in, bytes_of, number_in};
 
 const NOW_MS: u64 = 1_000;
 /// An `OperationFrame` with a get of `k` and a read barrier.
 const GET: &[u8] = b"\x0a\x0a\x10\x01\x1a\x01s\x20\x07\x2a\x01k\x12\x00";
-/// A `Txn` that deletes `k` if it exists.
-const DELETE_IF_EXISTS: &[u8] = b"\x0a\x03\x0a\x01k\x12\x05\x1a\x03\x0a\x01k";
+/// A `Txn` that only compares whether `k` exists.
+const K_EXISTS: &[u8] = b"\x0a\x03\x0a\x01k";
 
-/// Stored formats round-trip. Gets, scans, transactions and calls agree on whether a row is valid and has expired.
+/// Stored formats round-trip. Gets, scans and transactions agree on whether a row is valid and has expired.
 pub fn check(row: &[u8]) {
-    assert!(Answer::of(row).is_none_or(|answer| answer.row() == row));
     assert!(split_id_by_time_key(row).is_none_or(|(time_ms, tail)| id_by_time_key(time_ms, tail) == row));
     if let Some(value) = armada_value(row) {
         assert!(value.is_empty() || bytes_of(row, 2).any(|sent| sent == value));
@@ -27,14 +24,7 @@ pub fn check(row: &[u8]) {
     let expected = is_live.map(|is_live| is_live.then(|| row.to_vec()));
     assert_eq!(read_by_get(row), expected);
     assert_eq!(read_by_scan(row), expected);
-    let done = SimpleTxn::read(DELETE_IF_EXISTS).unwrap().run(&[Some(row)], 5, NOW_MS);
-    assert_eq!(done.map(|done| !done.rows.is_empty()), is_live);
-
-    let versions = &[head.filter(|_| is_live == Some(true)).map_or(0, |head| head.version)];
-    let mut calls =
-        CallRows::new(&Touched { read: &[b"k"], versions, read_after: &[], put: &[], deleted: &[] });
-    assert_eq!(calls.see([Some(row)].into_iter()), head.is_some());
-    assert_eq!(calls.after(&[], 5, NOW_MS, 0).is_some(), head.is_some());
+    assert_eq!(super::applier::holds(K_EXISTS, b"dk", row, NOW_MS), is_live);
 }
 
 /// The row as a client sees it. `None`: it is invalid. `Some(None)`: it has expired.

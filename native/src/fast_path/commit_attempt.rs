@@ -2,7 +2,7 @@
 //!
 //! A transaction has one part for each shard. The shard of the first part is its *home*. The other shards prepare their
 //! parts, and vote. One log entry of the home then commits the whole transaction, and the client gets its answer.
-//! Afterwards the other shards finish their parts. `kv::commit_entries` is the shards' side.
+//! Afterwards the other shards finish their parts. `kv::apply` is the shards' side.
 //!
 //! ```text
 //! Preparing --all have voted--> Deciding --no answer--> Querying

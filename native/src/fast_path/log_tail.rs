@@ -9,10 +9,10 @@ use super::put_txns::PutTxn;
 use super::recent_ids::RecentIds;
 use super::recent_locks::RecentLocks;
 use super::untimed_ids::UntimedIds;
+use crate::kv::apply::txn::key_and_id;
 use crate::kv::effects::{is_commit_step, keeps_shard_state, note_locks};
 use crate::kv::entry::{name_and_args, stamp_ms, Write};
 use crate::kv::ids::{attempt_ms, untimely};
-use crate::kv::txn::key_and_id;
 
 /// If the application has more entries than this left to apply, the host no longer answers the application's proposals.
 /// So clients wait for an application that cannot keep up. Admitted puts are answered all the same.

@@ -1,7 +1,7 @@
 //! Transactions of a few plain puts, such as an enqueue. No stored row affects their result, so the host may answer
 //! them at their commit, under the same conditions as a put (`log_tail`).
 //!
-//! Invariant: under those conditions, `txn_command.py` gives a `PutTxn` exactly its `response`.
+//! Invariant: under those conditions, the applier gives a `PutTxn` exactly its `response`.
 
 use super::lane::{fits_indexes, Lane};
 use crate::hash::shard_index;

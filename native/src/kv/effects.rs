@@ -1,16 +1,13 @@
 //! The effects of a log entry on its shard besides changed rows, as far as the entry itself shows them.
 //! `flotta_storage/command_registry.py` declares the effects of each command.
 
+use super::apply::txn::key_and_id;
 use super::entry::{name_and_args, Write};
 use crate::proto::{bytes_in, bytes_of, Fields, Value};
 use crate::schema::{
     call_done, call_round, compare, decide, effects_of, job_grant, prepare, take_entry, txn, txn_item,
     Effects, IdCommand,
 };
-
-/// The arguments of `kv.txn@1`: flags, epoch, length of the key, length of the request id, key, request id.
-const TXN_KEY_BYTES_AT: usize = 9;
-const TXN_KEY_AT: usize = 13;
 
 /// Whether an entry certainly changes nothing of its shard but rows, locks and request ids. An unknown entry may
 /// change more, such as the epoch. Calls `note` with each key and request id that the entry may record.
@@ -25,7 +22,7 @@ pub fn keeps_shard_state(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bo
         None => Some(()),
         Some(IdCommand::Write1) => Write::of(entry).map(|write| note(write.key, write.request_id)),
         Some(IdCommand::Txn1 | IdCommand::Txn2) => {
-            txn_id(args).map(|(key, request_id)| note(key, request_id))
+            key_and_id(args).map(|(key, request_id)| note(key, request_id))
         }
         Some(IdCommand::Calls1) => note_calls(args, note),
         Some(IdCommand::Decide1 | IdCommand::Decide2 | IdCommand::Decide3 | IdCommand::Decide4) => {
@@ -73,12 +70,6 @@ pub fn is_commit_step(entry: &[u8]) -> bool {
 fn effects_and_args(entry: &[u8]) -> Option<(Effects, &[u8])> {
     let (name, args) = name_and_args(entry)?;
     Some((effects_of(name)?, args))
-}
-
-fn txn_id(args: &[u8]) -> Option<(&[u8], &[u8])> {
-    let length = |at: usize| Some(usize::from(u16::from_be_bytes([*args.get(at)?, *args.get(at + 1)?])));
-    let (key, rest) = args.get(TXN_KEY_AT..)?.split_at_checked(length(TXN_KEY_BYTES_AT)?)?;
-    Some((key, rest.get(..length(TXN_KEY_BYTES_AT + 2)?)?))
 }
 
 fn note_calls(args: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> Option<()> {

@@ -1,11 +1,9 @@
 //! The formats of some of a shard's stored rows: users' rows, the expiry index, the answers to request
 //! ids, and their index by time. `core/rows.py`, `core/keys.py`, `core/dedup.py` and `flotta_replica/dedup.py` have the
 //! same formats.
-//!
-//! A row of a format that is unknown here is `None`. Python knows more, such as that of answers to transactions.
 
 use super::entry::number;
-use crate::limits::{FINGERPRINT_BYTES, REQUEST_ID_BYTES_MAX};
+use crate::limits::REQUEST_ID_BYTES_MAX;
 
 pub const DATA: &[u8] = b"d";
 const EXPIRY: &[u8] = b"t";
@@ -51,74 +49,6 @@ impl Head {
     }
 }
 
-/// The kind of a write's outcome. The numbers are those of `WriteKind`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Kind {
-    Ok = 1,
-    NotFound = 2,
-    AlreadyExists = 3,
-    VersionMismatch = 4,
-    DedupConflict = 6,
-    DedupUntimely = 7,
-}
-
-/// `revision`: that of the write that decided. `version`: the same after a put or delete that was done. Otherwise that
-/// of the row that stood in the way; 0: there is none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outcome {
-    pub kind: Kind,
-    pub revision: u64,
-    pub version: u64,
-}
-
-/// The row of a request id: when it was recorded, the fingerprint of the payload, and the answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answer {
-    pub recorded_ms: u64,
-    pub fingerprint: [u8; FINGERPRINT_BYTES],
-    pub outcome: Outcome,
-}
-
-impl Answer {
-    pub fn of(row: &[u8]) -> Option<Self> {
-        let (head, outcome) = row.split_at_checked(8 + FINGERPRINT_BYTES)?;
-        let kind = match (outcome.len(), outcome.first()?) {
-            (17, 1) => Kind::Ok,
-            (17, 2) => Kind::NotFound,
-            (17, 3) => Kind::AlreadyExists,
-            (17, 4) => Kind::VersionMismatch,
-            _ => return None,
-        };
-        let outcome = Outcome { kind, revision: number(outcome, 1), version: number(outcome, 9) };
-        Some(Answer { recorded_ms: number(head, 0), fingerprint: head[8..].try_into().ok()?, outcome })
-    }
-
-    pub fn row(&self) -> Vec<u8> {
-        let Outcome { kind, revision, version } = self.outcome;
-        let recorded = self.recorded_ms.to_be_bytes();
-        [&recorded[..], &self.fingerprint, &[kind as u8], &revision.to_be_bytes(), &version.to_be_bytes()]
-            .concat()
-    }
-}
-
-/// The changes for the engine. Each key occurs once.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Changes {
-    pub puts: Vec<(Vec<u8>, Vec<u8>)>,
-    pub deletes: Vec<Vec<u8>>,
-}
-
-impl Changes {
-    /// `None`: the row is deleted.
-    pub fn write(&mut self, key: Vec<u8>, row: Option<Vec<u8>>) {
-        match row {
-            Some(row) => self.puts.push((key, row)),
-            None => self.deletes.push(key),
-        }
-    }
-}
-
 pub fn data_key(key: &[u8]) -> Vec<u8> {
     [DATA, key].concat()
 }
@@ -141,8 +71,8 @@ pub fn id_key(table: &[u8], key: &[u8], request_id: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// The common part of the two stored keys of a request id: the table, the written key, and the request id.
-pub fn id_tail(id_key: &[u8]) -> Option<&[u8]> {
-    id_key.strip_prefix(IDS)
+pub fn id_tail(id_key: &[u8]) -> &[u8] {
+    &id_key[IDS.len()..]
 }
 
 pub fn id_of_tail(tail: &[u8]) -> Vec<u8> {

@@ -1,27 +1,20 @@
 //! Simple transactions: compares of single keys, then puts, adds and deletes of distinct keys that return no rows.
-//! Most commits of the SDK's `transact` are simple. `txn_steps.py` defines what they do.
+//! Most commits of the SDK's `transact` are simple. `apply` defines what they do.
 //!
 //! Invariant: a transaction that `txn_checks.py` refuses is not simple, except for the size of its values. Nor is one
 //! that protobuf would serialise differently, so that its fingerprint is the same on every path to the log.
 
-use super::entry::{blake2b, head, number};
-use super::stored::{data_key, expiry_key, Head, ROW_HEAD};
+use super::entry::{blake2b, head};
 use crate::limits::{
-    FINGERPRINT_BYTES, KEY_BYTES_MAX, NUMBER_BYTES_MAX, NUMBER_MAX, SIMPLE_TXN_BYTES_MAX,
-    SIMPLE_TXN_ITEMS_MAX, SIMPLE_TXN_READ_BYTES_MAX, TTL_MS_MAX,
+    KEY_BYTES_MAX, NUMBER_BYTES_MAX, SIMPLE_TXN_BYTES_MAX, SIMPLE_TXN_ITEMS_MAX, TTL_MS_MAX,
 };
-use crate::proto::{bytes_of, put_bytes, put_head, put_message, put_number, Fields, Value};
-use crate::schema::{
-    add_step, commit_response, compare, put_step, put_unless, relation, step, step_result, target, txn,
-    txn_item,
-};
+use crate::proto::{bytes_of, put_bytes, put_head, put_number, Fields};
+use crate::schema::{add_step, compare, put_step, put_unless, relation, step, target, txn, txn_item};
 use std::collections::HashMap;
 
 #[derive(Default)]
 struct Compare<'a> {
     key: &'a [u8],
-    /// Of `key`, in `SimpleTxn::keys`.
-    place: usize,
     target: u64,
     relation: u64,
     value: &'a [u8],
@@ -32,8 +25,6 @@ struct Compare<'a> {
 struct Step<'a> {
     kind: u64,
     key: &'a [u8],
-    /// Of `key`, in `SimpleTxn::keys`.
-    place: usize,
     value: &'a [u8],
     ttl_ms: u64,
     unless_key: &'a [u8],
@@ -55,18 +46,6 @@ struct KeyUse {
     place: usize,
     /// The index of the step that writes the key.
     writer: Option<usize>,
-}
-
-/// A stored key and its new row. `None`: it is deleted.
-pub type Written = (Vec<u8>, Option<Vec<u8>>);
-
-#[derive(Default)]
-pub struct Done {
-    /// A part of a `flotta.txn.v1.CommitResponse`. Empty: a compare did not hold.
-    pub response: Vec<u8>,
-    pub rows: Vec<Written>,
-    /// Changes of the expiry index, in order.
-    pub index: Vec<Written>,
 }
 
 impl<'a> SimpleTxn<'a> {
@@ -99,21 +78,20 @@ impl<'a> SimpleTxn<'a> {
     }
 
     fn add_compare(&mut self, message: &'a [u8]) -> Option<()> {
-        let mut compare = Compare::read(message)?;
-        compare.place = self.add_key(compare.key)?.place;
+        let compare = Compare::read(message)?;
+        self.add_key(compare.key)?;
         self.compares.push(compare);
         Some(())
     }
 
     fn add_step(&mut self, message: &'a [u8]) -> Option<()> {
-        let mut step = Step::read(message)?;
+        let step = Step::read(message)?;
         let index = self.steps.len();
         let key_use = self.add_key(step.key)?;
         if key_use.writer.is_some() {
             return None;
         }
         key_use.writer = Some(index);
-        step.place = key_use.place;
         self.steps.push(step);
         Some(())
     }
@@ -184,68 +162,6 @@ impl<'a> SimpleTxn<'a> {
         }
         out
     }
-
-    /// `rows`: the stored rows of `keys`. `None`: Python has to decide, because a row has an unknown format, an add
-    /// fails, or the rows are so long that the transaction may exceed its `READ_BYTES_MAX`.
-    pub fn run(&self, rows: &[Option<&[u8]>], revision: u64, now_ms: u64) -> Option<Done> {
-        let read_bytes: usize = rows.iter().flatten().map(|row| row.len()).sum();
-        if read_bytes > SIMPLE_TXN_READ_BYTES_MAX {
-            return None;
-        }
-        if rows.len() != self.keys.len() || !rows.iter().flatten().all(|row| Head::of(row).is_some()) {
-            return None;
-        }
-        let stored = |place: usize| {
-            let row = rows[place]?;
-            Some((Head::of(row)?, &row[ROW_HEAD..]))
-        };
-        let living = |place| stored(place).filter(|(head, _)| !head.is_expired(now_ms));
-        let mut done = Done::default();
-        if !self.compares.iter().all(|compare| compare.holds(living(compare.place))) {
-            return Some(done);
-        }
-        put_number(&mut done.response, commit_response::SUCCEEDED, 1);
-        for Step { kind, key, place, value, ttl_ms, unless_key, addend } in &self.steps {
-            let before = living(*place);
-            let is_skipped = match *kind {
-                step::DELETE => before.is_none(),
-                step::PUT_UNLESS => living(self.uses.get(unless_key)?.place).is_some(),
-                _ => false,
-            };
-            let is_counted = matches!(*kind, step::DELETE | step::PUT_UNLESS) && !is_skipped;
-            let count = Value::Number(u64::from(is_counted));
-            let sum = match *kind {
-                step::ADD => Some(sum_of(before.map_or(b"0", |(_, text)| text), *addend)?),
-                _ => None,
-            };
-            let number = Value::Number(sum.map_or(0, zigzag));
-            let result = [(step_result::COUNT, count), (step_result::NUMBER, number)];
-            put_message(&mut done.response, commit_response::RESULTS, result);
-            if is_skipped {
-                continue;
-            }
-            if let Some((head, _)) = stored(*place).filter(|(head, _)| head.expire_ms != 0) {
-                done.index.push((expiry_key(head.expire_ms, key), None));
-            }
-            let expire_ms = match before {
-                Some((head, _)) if matches!(*kind, step::REWRITE | step::ADD) => head.expire_ms,
-                _ if *ttl_ms == 0 => 0,
-                _ => now_ms.checked_add(*ttl_ms)?,
-            };
-            if expire_ms != 0 {
-                done.index.push((expiry_key(expire_ms, key), Some(Vec::new())));
-            }
-            let create_ms = before.map_or(now_ms, |(head, _)| head.create_ms);
-            let head = Head { version: revision, create_ms, update_ms: now_ms, expire_ms };
-            let digits = sum.map(|sum| sum.to_string());
-            let value = digits.as_ref().map_or(*value, String::as_bytes);
-            done.rows.push((data_key(key), (*kind != step::DELETE).then(|| head.row(value))));
-        }
-        if !done.rows.is_empty() {
-            put_number(&mut done.response, commit_response::VERSION, revision);
-        }
-        Some(done)
-    }
 }
 
 impl<'a> Compare<'a> {
@@ -267,22 +183,6 @@ impl<'a> Compare<'a> {
                 | (target::VALUE | target::VERSION, relation::EQUAL..=relation::LESS)
         )
         .then_some(compare)
-    }
-
-    fn holds(&self, row: Option<(Head, &[u8])>) -> bool {
-        let order = match (self.target, row) {
-            (target::EXISTS, _) => row.is_some().cmp(&true),
-            (target::VERSION, _) => row.map_or(0, |(head, _)| head.version).cmp(&self.version),
-            (_, Some((_, value))) => value.cmp(self.value),
-            (_, None) => return false,
-        };
-        match self.relation {
-            relation::EQUAL => order.is_eq(),
-            relation::NOT_EQUAL => order.is_ne(),
-            relation::GREATER => order.is_gt(),
-            relation::LESS => order.is_lt(),
-            _ => unreachable!("`read` accepts no other relation"),
-        }
     }
 }
 
@@ -311,23 +211,6 @@ impl<'a> Step<'a> {
     }
 }
 
-/// `None`: the text is not a whole number of at most 19 digits, or the sum is out of range.
-fn sum_of(text: &[u8], addend: u64) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    if digits.len() >= NUMBER_BYTES_MAX || !digits.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    let stored: i128 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    let addend = (addend >> 1) as i64 ^ -((addend & 1) as i64);
-    let sum = i64::try_from(stored + i128::from(addend)).ok()?;
-    (-NUMBER_MAX..=NUMBER_MAX).contains(&sum).then_some(sum)
-}
-
-/// A number as protobuf encodes a `sint64`.
-fn zigzag(number: i64) -> u64 {
-    ((number << 1) ^ (number >> 63)) as u64
-}
-
 fn is_extended_put(kind: u64) -> bool {
     matches!(kind, step::REWRITE | step::PUT_UNLESS)
 }
@@ -337,43 +220,6 @@ pub fn has_extended_puts(message: &[u8]) -> bool {
     let steps = bytes_of(message, txn::SUCCESS).chain(bytes_of(message, txn::FAILURE));
     let mut fields = steps.filter_map(|step| Fields(step).next()?);
     fields.any(|(kind, _)| is_extended_put(kind))
-}
-
-/// The arguments of `kv.txn`: flags, epoch, length of the key, length of the request id, key, request id, fingerprint
-/// (only with a request id), transaction.
-const FLAGS_AT: usize = 0;
-const EPOCH_AT: usize = 1;
-const KEY_BYTES_AT: usize = 9;
-const KEY_AT: usize = 13;
-
-/// The key that routed a logged transaction, and its request id.
-pub fn key_and_id(args: &[u8]) -> Option<(&[u8], &[u8])> {
-    let length = |at: usize| Some(usize::from(u16::from_be_bytes([*args.get(at)?, *args.get(at + 1)?])));
-    let (key, rest) = args.get(KEY_AT..)?.split_at_checked(length(KEY_BYTES_AT)?)?;
-    Some((key, rest.get(..length(KEY_BYTES_AT + 2)?)?))
-}
-
-/// The arguments of a `kv.txn` without flags, whose transaction is simple.
-pub struct LoggedTxn<'a> {
-    pub epoch: u64,
-    pub key: &'a [u8],
-    pub request_id: &'a [u8],
-    pub fingerprint: &'a [u8],
-    pub txn: SimpleTxn<'a>,
-}
-
-impl<'a> LoggedTxn<'a> {
-    pub fn read(args: &'a [u8]) -> Option<Self> {
-        let (key, request_id) = key_and_id(args)?;
-        if args[FLAGS_AT] != 0 {
-            return None;
-        }
-        let rest = &args[KEY_AT + key.len() + request_id.len()..];
-        let fingerprint_bytes = if request_id.is_empty() { 0 } else { FINGERPRINT_BYTES };
-        let (fingerprint, txn) = rest.split_at_checked(fingerprint_bytes)?;
-        let epoch = number(args, EPOCH_AT);
-        Some(LoggedTxn { epoch, key, request_id, fingerprint, txn: SimpleTxn::read_with_adds(txn)? })
-    }
 }
 
 /// The log entry of a transaction, as `txn_payload` makes it.

@@ -1,12 +1,10 @@
 //! `IndexEncoder`: the entries of rows in a secondary index.
 
 use crate::kv::index::{CurrentEncoder, Encoder, INVALID};
-use crate::kv::index_compares::EntryCodec;
 use crate::kv::stored::{data_key, user_key, Head};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 type Fields = Vec<(String, usize, Vec<u8>)>;
@@ -49,7 +47,7 @@ impl IndexEncoder {
     pub fn entries<'py>(
         &self,
         py: Python<'py>,
-        rows: super::writes::Written<'py>,
+        rows: Vec<(Bound<'py, PyBytes>, Option<Bound<'py, PyBytes>>)>,
     ) -> Vec<Bound<'py, PyBytes>> {
         let mut entries = Vec::with_capacity(rows.len());
         let mut buffer = self.prefix.clone();
@@ -129,26 +127,6 @@ impl IndexEncoder {
                 }
             }
         }
-    }
-}
-
-impl EntryCodec for IndexEncoder {
-    fn entry_at(&self, position: &[u8]) -> Vec<u8> {
-        [&self.prefix, position].concat()
-    }
-
-    fn user_key_of<'a>(&self, entry: &'a [u8]) -> &'a [u8] {
-        self.key_of(entry)
-    }
-
-    fn is_entry_of(&self, entry: &[u8], row_key: &[u8], row: &[u8]) -> bool {
-        self.has_entry(row_key, row, entry)
-    }
-
-    fn add_entries(&self, entries: &mut BTreeSet<Vec<u8>>, row_key: &[u8], row: &[u8]) {
-        self.visit_entries(&mut self.prefix.clone(), row_key, row, |entry| {
-            entries.insert(entry.to_vec());
-        });
     }
 }
 

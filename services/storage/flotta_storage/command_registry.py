@@ -13,20 +13,19 @@ from flotta_cluster.features import Feature
 from flotta_replica.api import Command, Overlay, VectorHandler
 from flotta_replica.registry import Registry
 
+from flotta_storage.applier.runs import apply_run
 from flotta_storage.backups.restored_rows import LOAD, load_rows
 from flotta_storage.calls.calls_command import CALLS, apply_calls
 from flotta_storage.core import keys
-from flotta_storage.core.commands import apply_members, apply_writes
+from flotta_storage.core.commands import apply_members
 from flotta_storage.core.log_commands import Effect, LogCommand
 from flotta_storage.core.logged_rule import RULE, log_rule
 from flotta_storage.core.named_terms import TERM, end_term, name_term
 from flotta_storage.core.shard_state import Stage
 from flotta_storage.core.unsafe_recovery import RECOVERY, apply_recoveries
-from flotta_storage.core.write_runs import apply_write_runs
 from flotta_storage.core.writes import WRITE
-from flotta_storage.cross_shard.home_commands import DECIDE, FENCE, decide, fence
-from flotta_storage.cross_shard.part_commands import FINISH, PREPARE, finish, prepare
-from flotta_storage.cross_shard.simple_parts import apply_part_runs, apply_parts
+from flotta_storage.cross_shard.home_commands import DECIDE, FENCE, fence
+from flotta_storage.cross_shard.part_commands import FINISH, PREPARE
 from flotta_storage.deletion.clear_command import CLEAR, apply_clears
 from flotta_storage.deletion.expire_command import (
     EXPIRE,
@@ -36,7 +35,7 @@ from flotta_storage.deletion.expire_command import (
     sweep_held_shard,
 )
 from flotta_storage.indexes.build_commands import BUILD, DEFINE, build_index, define_indexes, tighten_indexes
-from flotta_storage.indexes.maintenance import bulk_with_indexes, with_indexes
+from flotta_storage.indexes.maintenance import with_indexes
 from flotta_storage.merge.merge_source import END_HISTORY, SEAL, START_HISTORY, end_history, seal, start_history
 from flotta_storage.merge.merge_target import (
     CANCEL_MERGE,
@@ -60,28 +59,19 @@ from flotta_storage.mirrors.mirror_command import (
 )
 from flotta_storage.mirrors.request_ids import IMPORT, import_ids
 from flotta_storage.mirrors.timed_terms import record_term
-from flotta_storage.queues.take_command import TAKE, apply_take
+from flotta_storage.queues.take_command import TAKE
 from flotta_storage.split.split_commands import (
     PRUNE,
     SPLIT,
     prune_rows,
     split_shard,
 )
-from flotta_storage.txns.txn_command import TXN, apply_txns
-from flotta_storage.txns.txn_runs import apply_txn_runs
+from flotta_storage.txns.txn_command import TXN
 
 
 def one_by_one(apply: Callable[[Overlay, Command], Any]) -> VectorHandler:
     """The handler of a run of entries that are applied one after the other."""
     return lambda overlay, commands: [apply(overlay, command) for command in commands]
-
-
-def _prepares(version: int) -> VectorHandler:
-    return partial(apply_parts, PREPARE, partial(prepare, version=version))
-
-
-def _decides(version: int) -> VectorHandler:
-    return partial(apply_parts, DECIDE, partial(decide, version=version))
 
 
 _PREPARE_EFFECTS: Final = Effect.LOCKS_KEYS | Effect.PASSES_LOCKS
@@ -91,23 +81,23 @@ _MIRROR_EFFECTS: Final = _COPY_EFFECTS | Effect.CLEARS_RANGES
 
 COMMANDS: Final = (
     # Requests of clients
-    LogCommand(WRITE, 1, Effect.RECORDS_IDS, apply_writes),
-    LogCommand(TXN, 1, Effect.RECORDS_IDS, apply_txns),
-    LogCommand(TXN, 2, Effect.RECORDS_IDS, apply_txns),
-    LogCommand(TXN, 3, Effect.CHANGES_SHARD, apply_txns, feature=Feature.CREATION_TIMES),  # too rare for the fast path
+    LogCommand(WRITE, 1, Effect.RECORDS_IDS),
+    LogCommand(TXN, 1, Effect.RECORDS_IDS),
+    LogCommand(TXN, 2, Effect.RECORDS_IDS),
+    LogCommand(TXN, 3, Effect.CHANGES_SHARD, feature=Feature.CREATION_TIMES),  # too rare for the fast path
     LogCommand(CALLS, 1, Effect.RECORDS_IDS, apply_calls),
-    LogCommand(TAKE, 1, Effect.RECORDS_IDS, one_by_one(apply_take)),
+    LogCommand(TAKE, 1, Effect.RECORDS_IDS),
     LogCommand(CLEAR, 1, Effect.CLEARS_RANGES, apply_clears),
     # Transactions across shards
-    LogCommand(PREPARE, 1, _PREPARE_EFFECTS, _prepares(1)),
-    LogCommand(PREPARE, 2, _PREPARE_EFFECTS, _prepares(2)),
-    LogCommand(PREPARE, 3, _PREPARE_EFFECTS | Effect.READS_INDEXES, _prepares(3)),
-    LogCommand(PREPARE, 4, _PREPARE_EFFECTS | Effect.READS_INDEXES, _prepares(4)),
-    LogCommand(DECIDE, 1, _DECIDE_EFFECTS, _decides(1)),
-    LogCommand(DECIDE, 2, _DECIDE_EFFECTS, _decides(2)),
-    LogCommand(DECIDE, 3, _DECIDE_EFFECTS | Effect.READS_INDEXES, _decides(3)),
-    LogCommand(DECIDE, 4, _DECIDE_EFFECTS | Effect.READS_INDEXES, _decides(4)),
-    LogCommand(FINISH, 1, Effect.PASSES_LOCKS, partial(apply_parts, FINISH, finish)),
+    LogCommand(PREPARE, 1, _PREPARE_EFFECTS),
+    LogCommand(PREPARE, 2, _PREPARE_EFFECTS),
+    LogCommand(PREPARE, 3, _PREPARE_EFFECTS),
+    LogCommand(PREPARE, 4, _PREPARE_EFFECTS),
+    LogCommand(DECIDE, 1, _DECIDE_EFFECTS),
+    LogCommand(DECIDE, 2, _DECIDE_EFFECTS),
+    LogCommand(DECIDE, 3, _DECIDE_EFFECTS),
+    LogCommand(DECIDE, 4, _DECIDE_EFFECTS),
+    LogCommand(FINISH, 1, Effect.PASSES_LOCKS),
     LogCommand(FENCE, 1, Effect.NONE, one_by_one(fence)),
     # Expiry
     LogCommand(EXPIRE, 1, Effect.NONE, apply_expiries),
@@ -168,10 +158,9 @@ _KEPT_ROWS: Final = (
 def new_registry() -> Registry:
     registry = Registry(spares_lost_rows=True)
     for command in COMMANDS:
-        registry.vector(command.name, version=command.version)(with_indexes(command))
-    registry.bulk(bulk_with_indexes(apply_write_runs))
-    registry.bulk(bulk_with_indexes(apply_part_runs))
-    registry.bulk(bulk_with_indexes(apply_txn_runs))
+        if command.handler is not None:
+            registry.vector(command.name, version=command.version)(with_indexes(command, command.handler))
+    registry.bulk(apply_run, [(command.name, command.version) for command in COMMANDS if command.handler is None])
     registry.on_members(apply_members)
     registry.on_term(end_term)
     for row_key in _KEPT_ROWS:

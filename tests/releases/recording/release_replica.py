@@ -58,7 +58,7 @@ class Snapshot(NamedTuple):
 
 def command_names() -> set[str]:
     """Every command that a shard's log may call, as `name@version`."""
-    return {wire.decode() for wire in new_registry().handlers}
+    return set(new_registry().names())
 
 
 class Replica:

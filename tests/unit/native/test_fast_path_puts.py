@@ -310,8 +310,7 @@ def put_txn(call: int, keys: str, request_id: str = "", **more: Any) -> Operatio
 @pytest.mark.parametrize(
     ("keys", "request_id", "old_bytes"), [("k", "", 1), ("k l", NEW_ID, 1), ("k l m", NEW_ID, VALUE_BYTES_MAX)]
 )
-def test_early_answer_to_a_transaction_equals_the_reply_of_python(node, monkeypatch, keys, request_id, old_bytes):
-    monkeypatch.setattr("flotta_storage.txns.txn_command._run_simple", lambda *_: None)
+def test_early_answer_to_a_transaction_equals_the_reply_of_python(node, keys, request_id, old_bytes):
     node.open_lane(shard_count=1)
     request = put_txn(7, keys, request_id)
     node.send(request)
@@ -319,10 +318,8 @@ def test_early_answer_to_a_transaction_equals_the_reply_of_python(node, monkeypa
     *_, revision, kind, payload = node.applied(2)[1]
     assert kind == native.APPLY_FAST_PATH
 
-    registry = new_registry()
-    registry.bulk_handlers.clear()
     rows = new_shard_rows("s", "default", 0, 1)
-    machine = Machine.create(SimEngine(), "g", registry, members=Members((replica(1),)), rows=rows)
+    machine = Machine.create(SimEngine(), "g", new_registry(), members=Members((replica(1),)), rows=rows)
     payloads = [write_payload(GROUP_MS, key.encode(), bytes(old_bytes), False, 1, 0, 0, False, "") for key in "klm"]
     first = revision - len(payloads)
     log = [LogEntry(index, 2, EntryKind.EMPTY, b"") for index in range(machine.applied_index() + 1, first)]

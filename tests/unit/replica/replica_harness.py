@@ -13,11 +13,12 @@ from flotta_embedded.errors import CommandError
 from flotta_embedded.testing import SimEngine
 from flotta_replica.api import Command, Engine, Overlay, View
 from flotta_replica.codec import encode_command
-from flotta_replica.dedup import CONFLICT, DedupRun, Duplicate, fingerprint, row_key
+from flotta_replica.dedup import fingerprint, row_key
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.engine.small_engine import SmallEngine
 from flotta_replica.registry import Registry
 
+from tests.harness.storage.model.request_ids import CONFLICT, DedupRun, Duplicate
 from tests.harness.storage.replicated_commands import ReplicatedRegistry, Txn
 
 KINDS = ("sim", "rocks", "small-sim", "small-rocks")

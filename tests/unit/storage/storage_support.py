@@ -12,6 +12,7 @@ from flotta_replica.machine_header import encode_members, encode_state
 from flotta_replica.overlay import Layer
 from flotta_replica.registry import RAISE_WIRE
 from flotta_runtime.saved_rows import SavedRow, encode_row
+from flotta_storage.applier.runs import apply_run
 from flotta_storage.backups import restored_rows
 from flotta_storage.command_registry import new_registry, one_by_one
 from flotta_storage.core import commands
@@ -23,10 +24,10 @@ from flotta_storage.deletion import expire_command
 from flotta_storage.reads.row_reads import Miss, read_many
 from flotta_storage.split import split_commands
 
-from tests.harness.storage.kv_writes import encode_write
+from tests.harness.storage.kv_writes import encode_payload, encode_write
 from tests.harness.storage.log_commands import decode_command
 
-_HANDLERS = new_registry().handlers
+_REGISTRY = new_registry()
 
 
 class DictView:
@@ -86,7 +87,20 @@ class ShardModel:
             self.rows.pop(key, None)
 
     def write(self, *writes: Write, at_ms: int = 0) -> list[Any]:
-        return self._run(commands.apply_writes, [encode_write(write) for write in writes], at_ms)
+        return self._run_in_bulk([encode_payload(at_ms, encode_write(write)) for write in writes])
+
+    def _run_in_bulk(self, payloads: Sequence[bytes]) -> list[Any]:
+        results: list[Any] = []
+        while rest := payloads[len(results) :]:
+            kept = {key: self.rows.get(key) for key in _REGISTRY.kept_rows}
+            made = apply_run(LiveDictView(self.rows), kept, rest, self.revision() + 1, self.group_time_ms)
+            overlay = Layer(self.view)
+            overlay.write(made.puts, made.deletes)
+            self.take(overlay)
+            self.index += len(made.results)
+            self.group_time_ms = made.now_ms
+            results += made.results
+        return results
 
     def expire(self, at_ms: int, rows_max: int = 100) -> Any:
         payload_args = rows_max.to_bytes(4, "big")
@@ -110,7 +124,9 @@ class ShardModel:
             self.index += 1
             self.revision_base += int.from_bytes(called.args, "big")
             return None
-        return self._run(_HANDLERS[called.wire], [called.args], called.stamp_ms)[0]
+        if called.wire in _REGISTRY.bulk_wires:
+            return self._run_in_bulk([payload])[0]
+        return self._run(_REGISTRY.handlers[called.wire], [called.args], called.stamp_ms)[0]
 
     def frozen(self) -> DictView:
         """The state with the machine's own rows, as it is now."""

@@ -19,4 +19,3 @@ POSITION_BYTES_MAX: Final = 2_048  # of a bound in a secondary index
 # Servers handle a transaction within these limits in native code, and a larger one in Python.
 SIMPLE_TXN_ITEMS_MAX: Final = 1_024  # compares and steps
 SIMPLE_TXN_BYTES_MAX: Final = 1 << 20
-SIMPLE_TXN_READ_BYTES_MAX: Final = 16 << 20  # of the stored rows of its keys

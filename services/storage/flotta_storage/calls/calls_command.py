@@ -18,23 +18,24 @@ import enum
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import chain, repeat
 from typing import Any, Final
 
 from flotta_cluster.requests.row_digest import digest_of_rows
-from flotta_native import CallRows
 from flotta_proto.flotta.calls_pb2 import CallDone, CallRound, ReadRange
 from flotta_proto.flotta.txn_pb2 import CommitResponse
 from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder
 from flotta_replica.dedup import fingerprint, row_key
 
-from flotta_storage.core import dedup, keys
+from flotta_storage.core import keys
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.locking.key_locks import Footprint, blocker
 from flotta_storage.core.noted_changes import NotedChange
-from flotta_storage.core.rows import READ_AT_ONCE, header_of
+from flotta_storage.core.rows import RowHeader, encode_row, header_of, headers_of
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
-from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, add_to_history, earlier_outcome, kept_outcome
+from flotta_storage.txns.request_ids import earlier_outcomes, record_outcomes
+from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, add_to_history, kept_outcome
 
 CALLS: Final = "kv.calls"
 CALLS_VERSION: Final = 1
@@ -42,6 +43,7 @@ CALLS_VERSION: Final = 1
 _encode = command_encoder(CALLS, CALLS_VERSION)
 _NAME = struct.Struct(">QQ")
 _REVISION = struct.Struct(">Q")
+_Headers = dict[bytes, RowHeader | None]
 
 
 class RoundKind(enum.IntEnum):
@@ -102,45 +104,65 @@ def _apply(overlay: Overlay, command: Command, state: ShardState, calls: CallRou
     now_ms = command.now_ms
     if calls.epoch != state.epoch or state.sealed:
         return RoundOutcome(RoundKind.SHARD_MOVED, revision)
+    outcomes = earlier_outcomes(overlay, state, command, calls.done)
+    earlier = tuple((place, outcome) for place, outcome in enumerate(outcomes) if outcome is not None)
+    if earlier:
+        return RoundOutcome(RoundKind.ANSWERED, revision, earlier)
     table = state.table.encode()
     guards = [row_key(table, done.key, done.request_id) for done in calls.done]
-    run = None
-    if guards:
-        run = dedup.ShardIds(overlay, state, guards, now_ms)
-        outcomes = (
-            earlier_outcome(run, guard, done.fingerprint, done.request_id, command)
-            for guard, done in zip(guards, calls.done, strict=True)
-        )
-        earlier = tuple((place, outcome) for place, outcome in enumerate(outcomes) if outcome is not None)
-        if earlier:
-            return RoundOutcome(RoundKind.ANSWERED, revision, earlier)
-        if len(set(guards)) < len(guards):  # a call and its retry, which no leader logs together
-            return RoundOutcome(RoundKind.CHANGED, revision)
+    if len(set(guards)) < len(guards):  # a call and its retry, which no leader logs together
+        return RoundOutcome(RoundKind.CHANGED, revision)
     if (ledger := read_ledger(overlay)).parts and blocker(overlay, ledger, footprint_of_round(calls), command.now_ms):
         return RoundOutcome(RoundKind.LOCKED, revision)
-    before = _revision_of(overlay, calls.after) if calls.after else 0
-    rows = CallRows(calls.read, calls.versions, calls.read_after, calls.put, calls.deleted)
-    wanted = rows.keys
-    for start in range(0, len(wanted), READ_AT_ONCE):
-        rows.see(overlay.peek_many(wanted[start : start + READ_AT_ONCE]))
-    changed = rows.after(calls.values, revision, now_ms, before)
-    if changed is None or not all(_is_as_read(overlay, read_range, now_ms) for read_range in calls.ranges):
+    used = chain(calls.read, calls.read_after, calls.put, calls.deleted)
+    headers = headers_of(overlay, map(keys.data_key, used))
+    if not _is_unchanged(overlay, calls, headers, now_ms):
         return RoundOutcome(RoundKind.CHANGED, revision)
-    puts, deletes = changed
-    overlay.write(puts, deletes)
-    noted = [row for row in (*puts, *((key, None) for key in deletes)) if row[0].startswith(keys.DATA_PREFIX)]
-    if noted:
-        overlay.note(NotedChange(revision, now_ms, noted))
+    _store(overlay, command, calls, headers)
     if calls.name:
         overlay.put(keys.CALLS_KEY, calls.name + _REVISION.pack(revision))
-    if run is not None:
-        for guard, done in zip(guards, calls.done, strict=True):
-            outcome = TxnOutcome(TxnKind.DONE, revision, done.answer)
-            run.record(guard, done.fingerprint, kept_outcome(outcome), now_ms)
+    answers = [kept_outcome(TxnOutcome(TxnKind.DONE, revision, done.answer)) for done in calls.done]
+    record_outcomes(overlay, state, command, calls.done, answers)
     if state.stage is Stage.SOURCE:
         touched = [keys.data_key(key) for key in (*calls.put, *calls.deleted)]
         add_to_history(overlay, revision, [*touched, *guards])
     return RoundOutcome(RoundKind.DONE, revision)
+
+
+def _is_unchanged(overlay: Overlay, calls: CallRound, headers: _Headers, now_ms: int) -> bool:
+    """Whether all rows and ranges are as the functions have read them."""
+    previous = _revision_of(overlay, calls.after) if calls.after else 0
+    if (calls.read_after and not previous) or len(calls.values) != len(calls.put):
+        return False
+    for key, version in chain(zip(calls.read, calls.versions, strict=True), zip(calls.read_after, repeat(previous))):
+        header = headers[keys.data_key(key)]
+        if version != (0 if header is None or header.expired(now_ms) else header.version):
+            return False
+    return all(_is_as_read(overlay, read_range, now_ms) for read_range in calls.ranges)
+
+
+def _store(overlay: Overlay, command: Command, calls: CallRound, headers: _Headers) -> None:
+    """A key that is both deleted and put gets a new creation time."""
+    now_ms = command.now_ms
+    values = dict(zip(map(keys.data_key, calls.put), calls.values, strict=True))
+    deleted = set(map(keys.data_key, calls.deleted))
+    puts: list[tuple[bytes, bytes | None]] = []
+    deletes: list[tuple[bytes, bytes | None]] = []
+    for stored_key, header in headers.items():
+        if stored_key in values:
+            create_ms = (
+                now_ms if header is None or header.expired(now_ms) or stored_key in deleted else header.create_ms
+            )
+            puts.append((stored_key, encode_row(command.revision, create_ms, now_ms, 0, values[stored_key])))
+        elif stored_key in deleted and header is not None:
+            deletes.append((stored_key, None))
+        else:
+            continue
+        if header is not None and header.expire_ms:
+            overlay.delete(keys.expiry_key(header.expire_ms, stored_key[len(keys.DATA_PREFIX) :]))
+    if changed := puts + deletes:
+        overlay.write(dict(changed))
+        overlay.note(NotedChange(command.revision, now_ms, changed))
 
 
 def footprint_of_round(calls: CallRound) -> Footprint:

@@ -1,4 +1,4 @@
-"""Exactly-once for writes with a request id, when `kv.write` is applied.
+"""Exactly-once for writes with a request id. The applier looks up and records ids; this module sweeps them.
 
 Request id and key together identify a write. Within `WINDOW_MS` of group time, a retry gets the first outcome, even if
 a condition was not met. An id of the form `flotta:<ms>:<anything>` also names the time of the first attempt. If no
@@ -16,22 +16,14 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
-from flotta_replica.api import Command, Overlay, View
+from flotta_replica.api import Overlay, View
 from flotta_replica.dedup import (
-    CONFLICT,
     EXPIRY,
     EXPIRY_END,
-    FRESH,
-    DedupRun,
-    Seen,
-    encode_record,
     recorded_ms,
-    row_key,
 )
 from flotta_replica.dedup import sweep as sweep_indexed
 
-from flotta_storage.core import keys
-from flotta_storage.core.shard_state import ShardState
 from flotta_storage.core.timed_ids import (
     PROMPT_MS,
     TIMED_ROWS,
@@ -41,7 +33,7 @@ from flotta_storage.core.timed_ids import (
     timed_bound,
     timed_key,
 )
-from flotta_storage.core.writes import Write, WriteKind, WriteResult
+from flotta_storage.core.writes import WriteResult
 
 WINDOW_MS: Final = 600_000
 SKEW_MS: Final = 60_000
@@ -51,10 +43,6 @@ SINGLE_DELETES_MAX: Final = 64  # so that quiet shards, which share a column fam
 
 _OUTCOME = struct.Struct(">BQQ")
 OUTCOME_BYTES: Final = _OUTCOME.size
-
-
-def dedup_row(table: bytes, write: Write) -> bytes:
-    return row_key(table, write.key, write.request_id)
 
 
 def began_before(request_id: str, time_ms: int) -> bool:
@@ -82,29 +70,6 @@ def records_of(view: View, rows: Sequence[bytes]) -> list[bytes | None]:
     return [timed_record or other for timed_record, other in zip(records[len(rows) :], records, strict=False)]
 
 
-class ShardIds(DedupRun):
-    """Deduplicates consecutive commands of a shard. `rows`: the indexed key of each command's request id; they are read
-    at once. Indexed records sweep outdated ones, but not while a split is open."""
-
-    def __init__(self, overlay: Overlay, state: ShardState, rows: Sequence[bytes], last_ms: int) -> None:
-        is_splitting = overlay.get(keys.SPLIT_KEY) is not None
-        super().__init__(overlay, WINDOW_MS, last_ms=last_ms, commands=len(rows), sweeping=not is_splitting)
-        self._timed = {row: timed for row in rows if state.has_timed_ids and (timed := timed_key(row))}
-        overlay.multi_get([*rows, *self._timed.values()])
-
-    def lookup(self, row: bytes, fingerprint: bytes, now_ms: int) -> Seen:
-        timed = self._timed.get(row)
-        seen = FRESH if timed is None else super().lookup(timed, fingerprint, now_ms)
-        return super().lookup(row, fingerprint, now_ms) if seen is FRESH else seen
-
-    def record(self, row: bytes, fingerprint: bytes, outcome: bytes, now_ms: int) -> None:
-        timed = self._timed.get(row)
-        if timed is not None and now_ms <= latest_record_ms(timed):
-            self._overlay.put(timed, encode_record(now_ms, fingerprint, outcome))
-        else:
-            super().record(row, fingerprint, outcome, now_ms)
-
-
 def sweep(overlay: Overlay, now_ms: int, rows_max: int, split_ms: int | None) -> int:
     """Remove up to `rows_max` outdated indexed records, and return how many. Also remove outdated timed ones.
     `split_ms`: the time of the split that holds the shard, if any. Then only later timed records are removed."""
@@ -116,35 +81,6 @@ def sweep(overlay: Overlay, now_ms: int, rows_max: int, split_ms: int | None) ->
     else:
         overlay.write((), first)
     return swept
-
-
-def earlier_result(run: DedupRun, row: bytes, command: Command, write: Write) -> WriteResult | None:
-    """The result of a write that is not done, since its id is known or untimely; None: do it, and `record` its
-    result."""
-    seen = run.lookup(row, write.fingerprint, command.now_ms)
-    if seen is CONFLICT or (seen is not FRESH and not _is_write_outcome(seen.outcome)):
-        return WriteResult(WriteKind.DEDUP_CONFLICT, command.revision)
-    if seen is not FRESH:
-        kind, revision, version = _OUTCOME.unpack_from(seen.outcome)
-        return WriteResult(WriteKind(kind), revision, version, True, seen.outcome[OUTCOME_BYTES:])
-    if is_untimely(write.request_id, command.now_ms):
-        return WriteResult(WriteKind.DEDUP_UNTIMELY, command.revision)
-    return None
-
-
-def _is_write_outcome(outcome: bytes) -> bool:
-    """Any other outcome is a transaction's, whatever fingerprint another cluster has sent with it."""
-    return len(outcome) == OUTCOME_BYTES or (len(outcome) > OUTCOME_BYTES and outcome[0] == WriteKind.VIOLATION)
-
-
-def is_untimely(request_id: bytes, now_ms: int) -> bool:
-    """Whether the id names a time too far from the shard's for exactly-once to be certain."""
-    first_ms = attempt_ms(request_id)
-    return first_ms is not None and (first_ms > now_ms + SKEW_MS or now_ms >= first_ms + WINDOW_MS - SKEW_MS)
-
-
-def record(run: DedupRun, row: bytes, command: Command, write: Write, result: WriteResult) -> None:
-    run.record(row, write.fingerprint, kept_result(result), command.now_ms)
 
 
 def kept_result(result: WriteResult) -> bytes:

@@ -20,7 +20,6 @@ class Effect(enum.Flag):
     RECORDS_IDS = enum.auto()  # request ids, which `native/src/kv/effects.rs` must find in the entry
     LOCKS_KEYS = enum.auto()  # its arguments are a `Prepare`
     PASSES_LOCKS = enum.auto()  # a step of a two-phase commit, which never waits for a lock
-    READS_INDEXES = enum.auto()  # needs the index entries of all earlier log entries
     CLEARS_RANGES = enum.auto()  # deletes rows without reading them
     ADDS_UNCHECKED_ROWS = enum.auto()  # unique indexes must be verified again
 
@@ -31,7 +30,7 @@ class LogCommand(NamedTuple):
     name: str
     version: int
     effects: Effect
-    handler: VectorHandler
+    handler: VectorHandler | None = None  # None: the applier has the command (`applier/`)
     feature: Feature | None = None  # all replicas must know it before a leader proposes the command
 
     @property

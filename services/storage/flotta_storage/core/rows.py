@@ -32,6 +32,17 @@ class RowHeader(NamedTuple):
         return 0 < self.expire_ms <= now_ms
 
 
+class UncachedView:
+    """Reads an overlay without keeping the rows. `Overlay.get` keeps them until the overlay is written."""
+
+    __slots__ = ("get", "multi_get", "scan")
+
+    def __init__(self, overlay: Overlay) -> None:
+        self.get = overlay.peek
+        self.multi_get = overlay.peek_many
+        self.scan = overlay.pass_over
+
+
 def encode_row(version: int, create_ms: int, update_ms: int, expire_ms: int, value: bytes) -> bytes:
     return _HEADER.pack(FORMAT, version, create_ms, update_ms, expire_ms) + value
 

@@ -64,6 +64,10 @@ class ShardState:
         return self.stage is Stage.SEALED
 
     @property
+    def is_source(self) -> bool:
+        return self.stage is Stage.SOURCE
+
+    @property
     def has_tags(self) -> bool:
         return has_tags(self.table)
 

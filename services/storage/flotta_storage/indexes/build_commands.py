@@ -35,11 +35,10 @@ from flotta_storage.core.index_catalog import (
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.locking.key_locks import writers_of
 from flotta_storage.core.resharding.open_splits import holds_shard, read_page
-from flotta_storage.core.rows import READ_AT_ONCE
+from flotta_storage.core.rows import READ_AT_ONCE, UncachedView
 from flotta_storage.core.shard_state import ShardState, encode_state, read_state
 from flotta_storage.indexes.maintenance import pending_entries
 from flotta_storage.indexes.write_checks import is_exempt, is_held, value_end
-from flotta_storage.txns.txn_steps import UncachedView
 
 DEFINE: Final = "kv.index"
 BUILD: Final = "kv.build_index"

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from flotta_proto.flotta.calls_pb2 import CallDone, CallRound
+from flotta_proto.flotta.calls_pb2 import CallRound
 from flotta_proto.flotta.cross_shard_pb2 import Decide, Verdict
 from flotta_replica.api import Command, Overlay
 from flotta_replica.dedup import row_key
@@ -14,21 +14,19 @@ from flotta_replica.dedup import row_key
 from flotta_storage.calls.calls_command import CALLS, RoundKind, RoundOutcome, is_single_call
 from flotta_storage.core import dedup
 from flotta_storage.core.shard_state import Stage, read_state
-from flotta_storage.core.writes import WRITE, Write, WriteKind, WriteResult, decode_write
+from flotta_storage.core.writes import WRITE, WriteKind, WriteResult, decode_write
 from flotta_storage.cross_shard.home_commands import DECIDE
 from flotta_storage.cross_shard.part_commands import PREPARE
 from flotta_storage.indexes.write_checks import WriteObstacle
+from flotta_storage.txns.request_ids import Request, record_outcomes
 from flotta_storage.txns.txn_command import (
     TXN,
-    LoggedTxn,
     TxnKind,
     TxnOutcome,
     add_to_history,
     decode_txn,
     kept_outcome,
 )
-
-_Request = Write | LoggedTxn | CallDone | Decide
 
 
 def _refuse_write(overlay: Overlay, command: Command, obstacle: WriteObstacle) -> WriteResult:
@@ -60,7 +58,7 @@ def _refuse_calls(overlay: Overlay, command: Command, obstacle: WriteObstacle) -
     return RoundOutcome(RoundKind.REFUSED, command.revision, ((0, _outcome(overlay, command, obstacle, *calls.done)),))
 
 
-def _outcome(overlay: Overlay, command: Command, obstacle: WriteObstacle, *requests: _Request) -> TxnOutcome:
+def _outcome(overlay: Overlay, command: Command, obstacle: WriteObstacle, *requests: Request) -> TxnOutcome:
     if obstacle.vote:
         return TxnOutcome(TxnKind.LOCKED, command.revision, vote=obstacle.vote)
     outcome = TxnOutcome(TxnKind.REFUSED, command.revision, obstacle.violation)
@@ -69,13 +67,11 @@ def _outcome(overlay: Overlay, command: Command, obstacle: WriteObstacle, *reque
     return outcome
 
 
-def _record(overlay: Overlay, command: Command, request: _Request, outcome: bytes) -> None:
+def _record(overlay: Overlay, command: Command, request: Request, outcome: bytes) -> None:
     if request.request_id and (state := read_state(overlay)) is not None:
-        guard = row_key(state.table.encode(), request.key, request.request_id)
-        run = dedup.ShardIds(overlay, state, [guard], command.now_ms)
-        run.record(guard, request.fingerprint, outcome, command.now_ms)
+        record_outcomes(overlay, state, command, [request], [outcome])
         if state.stage is Stage.SOURCE:
-            add_to_history(overlay, command.revision, [guard])
+            add_to_history(overlay, command.revision, [row_key(state.table.encode(), request.key, request.request_id)])
 
 
 REFUSALS: Final[dict[str, Callable[[Overlay, Command, WriteObstacle], object]]] = {

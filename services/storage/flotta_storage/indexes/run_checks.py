@@ -1,7 +1,7 @@
-"""Decides whether a run of entries that was applied natively may stand beside unique and strict indexes. Pure.
+"""Finds the runs of the applier that unique and strict indexes need not check entry by entry. Pure.
 
 A run yields only its final rows, but an index checks each entry. So an invalid row that a later entry of the run
-replaces must be found too. No run has an abort, so each part that it prepares is written or stays open.
+replaces must be found too. No run aborts a part that it has prepared, so each is written or stays open.
 
 Invariant: a run passes only if `find_obstacle` would pass each of its entries.
 """

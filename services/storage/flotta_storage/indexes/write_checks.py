@@ -21,9 +21,8 @@ from flotta_storage.core import keys
 from flotta_storage.core.index_catalog import INVALID, POSITION_AT, IndexSpec, Rows
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.locking.key_locks import writers_of
-from flotta_storage.core.rows import READ_AT_ONCE, header_of
+from flotta_storage.core.rows import READ_AT_ONCE, UncachedView, header_of
 from flotta_storage.core.txn_limits import StepFailure
-from flotta_storage.txns.txn_steps import UncachedView
 
 _QUEUE_ROWS: Final = keys.data_key(QUEUE_PREFIX)
 _MISFIT: Final = b"!:"  # the part of a field that does not fit, without its terminator

@@ -10,14 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from flotta_proto.flotta.txn_pb2 import Txn
-from flotta_replica.api import Command, View
-from flotta_replica.overlay import Layer
+from flotta_replica.api import View
 
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.core.txn_limits import ANSWER_BYTES_MAX
-from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, owns_all, run_steps
-from flotta_storage.txns.txn_steps import TxnRows
+from flotta_storage.txns.rows_host import RowsHost, applier_of, txn_outcome
+from flotta_storage.txns.txn_command import TxnOutcome
 
 
 class Overdue(Exception):
@@ -29,12 +27,8 @@ class Overdue(Exception):
 
 def read_txn(view: View, state: ShardState, txn: Txn, revision: int, group_time_ms: int, wall_ms: int) -> TxnOutcome:
     """The outcome of a transaction. `view` never changes, and has the shard's rows as of `revision`."""
-    if not owns_all(state, txn):
-        return TxnOutcome(TxnKind.SPREAD, revision)
-    command = Command(0, revision, group_time_ms, b"")
-    rows = TxnRows(Layer(_TimelyView(view, group_time_ms, wall_ms)), command, ANSWER_BYTES_MAX)
-    outcome, _ = run_steps(rows, txn, revision)
-    return outcome
+    host = RowsHost(_TimelyView(view, group_time_ms, wall_ms), state)
+    return txn_outcome(applier_of(state).read_txn(host, txn.SerializeToString(), revision, group_time_ms))
 
 
 class _TimelyView:

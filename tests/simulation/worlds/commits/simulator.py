@@ -54,8 +54,6 @@ SIMULATOR = Simulator(
         "query_conflicts": "conflicts of queries",
         "queries_without_python": "queries committed by the router",
         "queries_left_to_python": "queries given back by the router",
-        "queries_compared_natively": "queries compared natively",
-        "queries_within_runs": "of them after other entries of a run",
         "writes_beside_queries": "writes beside queries",
         "batched_proposals": "batched proposals",
         "indexes_rebuilt": "indexes rebuilt",

@@ -27,6 +27,7 @@ from flotta_storage.txns.txn_command import TxnOutcome
 
 from tests.simulation.worlds.cluster.world import ClusterWorld
 from tests.simulation.worlds.queues.checker import PlannedTake, QueueChecker, require
+from tests.simulation.worlds.queues.dry_runs import dry_run
 from tests.simulation.worlds.queues.early_answers import EarlyAnswers
 from tests.simulation.worlds.queues.state import QueueRow, QueueState
 
@@ -73,11 +74,10 @@ class EntryObserver:
             return
         self._seen[group] = entries[-1].index
         shard_id = read_state(before).shard_id
-        for number, entry in enumerate(entries, 1):
-            after, results, header = machine._execute(entries[:number])
+        for entry, after, result, header in dry_run(machine, entries):
             revision = header.revision_base + entry.index
-            if entry.index > seen and isinstance(results[-1], TxnOutcome):
-                self._answers.compare(shard_id, results[-1], revision)
+            if entry.index > seen and isinstance(result, TxnOutcome):
+                self._answers.compare(shard_id, result, revision)
             since_us = self._answers.visible_since_us(shard_id, revision)
             for name in self._checkers if entry.index > seen else ():
                 if all(read_state(view).owns(_prefix(name)) for view in (before, after)):

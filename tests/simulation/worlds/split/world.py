@@ -21,6 +21,7 @@ from unittest.mock import patch
 
 from flotta_consensus.api import EntryKind, LogEntry, Members, NoFailpoints, replica_id
 from flotta_embedded.testing import SimEngine
+from flotta_proto.flotta.calls_pb2 import CallRound
 from flotta_proto.flotta.cluster_pb2 import SplitReadiness
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_replica.machine import Machine
@@ -31,6 +32,7 @@ from flotta_sim.loop import dispose_loops
 from flotta_sim.muted_logs import muted_logs
 from flotta_sim.outsider import Outsider
 from flotta_sim.transcript import Transcript
+from flotta_storage.calls.calls_command import calls_payload
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
@@ -306,7 +308,8 @@ class SplitWorld:
     def _apply(self, machine: Machine, upto: int) -> None:
         self.transcript.note("node", f"applies up to {upto}")
         if self.rng.random() < 0.1:
-            machine.prepare_entry(write_payload(0, self.rng.choice(KEYS), b"never", False, 0, 0, 0, False, ""), 1)
+            never = CallRound(epoch=read_state(machine.view()).epoch, put=[self.rng.choice(KEYS)], values=[b"never"])
+            machine.prepare_entry(calls_payload(0, never), 1)
         self.transcript.count("batches_followed", machine.follower is not None)
         machine.apply_many([self.log[index] for index in range(machine.applied_index() + 1, upto + 1)])
         is_open = self.split_index <= upto < self.prune_index

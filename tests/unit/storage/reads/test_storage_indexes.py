@@ -2,12 +2,14 @@
 
 import json
 from random import Random
+from unittest.mock import patch
 
 import pytest
 from flotta_consensus.api import NoFailpoints
 from flotta_proto.flotta.cross_shard_pb2 import Finish, Prepare
 from flotta_proto.flotta.mirror_pb2 import Step
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
+from flotta_storage.applier import runs
 from flotta_storage.calls.calls_command import RoundKind
 from flotta_storage.core import keys
 from flotta_storage.core.index_catalog import POSITION_AT, IndexPhase, IndexSpec, SecondRules
@@ -257,14 +259,13 @@ def writes_in_one_run(kind, field):
 
 @pytest.mark.parametrize("kind", ["puts", "transactions", "part", "aborted part"])
 @pytest.mark.parametrize("field", ["valid", 7])
-def test_strict_index_leaves_only_doubtful_runs_to_python(kind, field):
-    shard = Shard(STRICT)
-    shard.finish(shard.prepare(z="x").vote)  # the first part creates the ledger
-    machine = shard.machine
-    payloads = writes_in_one_run(kind, field)
-    kept = {key: machine.kept_row(key) for key in (keys.SHARD_KEY, keys.LEDGER_KEY, keys.INDEXES_KEY, keys.SPLIT_KEY)}
-    runs = [bulk(machine.view(), kept, payloads, machine.applied_index() + 1, T0) for bulk in REGISTRY.bulk_handlers]
-    assert any(runs) == (field == "valid" and kind != "aborted part")
+def test_strict_index_checks_only_doubtful_runs_entry_by_entry(kind, field):
+    machine = Shard(STRICT).machine
+    kept = {key: machine.kept_row(key) for key in REGISTRY.kept_rows}
+    with patch.object(runs, "first_obstacle", wraps=runs.first_obstacle) as check:
+        made = runs.apply_run(machine.view(), kept, writes_in_one_run(kind, field), machine.applied_index() + 1, T0)
+    assert check.called == (field != "valid")
+    assert len(made.results) == (2 if field == "valid" and kind in ("puts", "transactions") else 1)
 
 
 @pytest.mark.parametrize("spec", [STRICT, STRICT._replace(unique=True)])

@@ -1,5 +1,7 @@
 """The locks of transactions across shards (`cross_shard/`), and what they block. Pure.
 
+The applier takes and releases them (`native/src/kv/apply/locks.rs`).
+
 A locked key has a row with the mode and the votes of its holders. A part's ranges are in one row of their own, and are
 always shared. A shared lock blocks writes; an exclusive one blocks reads, too. A shared lock of a row with a TTL
 also has the row's expiry time, from which it blocks reads: no request sees the row expire before its reader is decided.
@@ -14,12 +16,12 @@ from __future__ import annotations
 import math
 import struct
 from bisect import bisect_left
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
 from flotta_proto.flotta.cross_shard_pb2 import IndexCompare
 from flotta_proto.flotta.txn_pb2 import Txn
-from flotta_replica.api import Overlay, View
+from flotta_replica.api import Row, View
 from flotta_replica.codec import decode_value, encode_value
 
 from flotta_storage.core import keys
@@ -31,7 +33,6 @@ Range = tuple[bytes, bytes]
 ALL_KEYS: Final[Range] = (b"", b"")
 
 _EXCLUSIVE: Final = b"x"
-_SHARED: Final = b"s"
 _EXPIRING: Final = b"t"  # followed by the expiry time
 _TIME: Final = struct.Struct(">Q")
 _VOTE: Final = struct.Struct(">Q")
@@ -128,30 +129,8 @@ def first_unreadable(
     return None if lock_row is None else lock_row.key[len(keys.LOCK_PREFIX) :]
 
 
-def lock(overlay: Overlay, vote: int, held: Footprint, expiry_ms: Mapping[bytes, int]) -> None:
-    """Lock `writes` exclusively, and `reads` and `scans` shared. `blocker` must have found nothing."""
-    holder = _VOTE.pack(vote)
-    for key in sorted(held.writes):
-        overlay.put(keys.LOCK_PREFIX + key, _EXCLUSIVE + holder)
-    for key in sorted(held.reads):
-        mode = _EXPIRING + _TIME.pack(expiry_ms[key]) if key in expiry_ms else _SHARED
-        overlay.put(keys.LOCK_PREFIX + key, (overlay.get(keys.LOCK_PREFIX + key) or mode) + holder)
-    if held.scans:
-        overlay.put(keys.RANGE_LOCK_PREFIX + holder, encode_value([list(bounds) for bounds in held.scans]))
-
-
-def unlock(overlay: Overlay, vote: int, locked: Iterable[bytes], *, has_ranges: bool) -> None:
-    row_keys = [keys.LOCK_PREFIX + key for key in locked]
-    for row_key, row in zip(row_keys, overlay.multi_get(row_keys), strict=True):
-        mode, holders = _split_row(row or b"")
-        others = [_VOTE.pack(holder) for (holder,) in _VOTE.iter_unpack(holders) if holder != vote]
-        if others:
-            overlay.put(row_key, b"".join((mode, *others)))
-        else:
-            overlay.delete(row_key)
-    if has_ranges:
-        overlay.delete(keys.RANGE_LOCK_PREFIX + _VOTE.pack(vote))
-        overlay.delete(query_lock_key(vote))
+def range_lock_row(vote: int, scans: Sequence[Range]) -> Row:
+    return keys.RANGE_LOCK_PREFIX + _VOTE.pack(vote), encode_value([list(bounds) for bounds in scans])
 
 
 def _first_holder(row: bytes) -> int:

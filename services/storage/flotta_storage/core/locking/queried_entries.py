@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import NamedTuple
 
 from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_proto.flotta.cross_shard_pb2 import IndexCompare
@@ -18,17 +17,12 @@ from flotta_storage.core.index_catalog import IndexPhase, IndexSpec, entry_bound
 from flotta_storage.core.invalid_rows import has_queue_entries
 from flotta_storage.core.ledger import Ledger
 from flotta_storage.core.locking.key_locks import writers_of
+from flotta_storage.core.rows import READ_AT_ONCE
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.core.txn_limits import RANGE_ROWS_MAX
 
-
-class QueriedEntry(NamedTuple):
-    """An index entry that a transaction's query covers."""
-
-    place: int  # of its query
-    spec: IndexSpec
-    entry: bytes
-    key: bytes
+QueriedEntry = tuple[int, IndexSpec, bytes, bytes]
+"""An index entry that a transaction's query covers: the place of the query, the index, the entry, and its key."""
 
 
 def query_blocker(view: View, state: ShardState, ledger: Ledger, queries: Sequence[IndexCompare], now_ms: int) -> int:
@@ -37,7 +31,7 @@ def query_blocker(view: View, state: ShardState, ledger: Ledger, queries: Sequen
         return 0
     pending = islice(queried_entries(view, state, queries, keys.PENDING_ENTRY_PREFIX), 1)
     present = islice(queried_entries(view, state, queries), RANGE_ROWS_MAX)  # with more, the compares fail
-    votes = writers_of(view, [entry.key for entry in (*pending, *present)], now_ms)
+    votes = writers_of(view, [key for _, _, _, key in (*pending, *present)], now_ms)
     return next(filter(None, votes), 0)
 
 
@@ -59,8 +53,9 @@ def queried_entries(
         if spec is None or low >= high:
             continue
         skips_queues = has_queue_entries(spec, state.table)
-        for stored_key, _ in view.scan(prefix + low, prefix + high):
-            entry = stored_key[len(prefix) :]
-            key = spec.key_of(entry)
-            if state.owns(key) and not (skips_queues and key.startswith(QUEUE_PREFIX)):
-                yield QueriedEntry(place, spec, entry, key)
+        rows = view.scan(prefix + low, prefix + high)
+        while entries := [stored_key[len(prefix) :] for stored_key, _ in islice(rows, READ_AT_ONCE)]:
+            user_keys = list(map(spec.key_of, entries))
+            for entry, key, is_owned in zip(entries, user_keys, state.own(user_keys), strict=True):
+                if is_owned and not (skips_queues and key.startswith(QUEUE_PREFIX)):
+                    yield place, spec, entry, key

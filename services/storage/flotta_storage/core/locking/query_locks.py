@@ -19,7 +19,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from flotta_proto.flotta.cross_shard_pb2 import IndexCompare
-from flotta_replica.api import Overlay, View
+from flotta_replica.api import Row, View
 from flotta_replica.codec import decode_value, encode_value
 
 from flotta_storage.core.index_catalog import IndexCatalog, Rows, entry_bounds
@@ -44,11 +44,10 @@ def queried_ranges(queries: Iterable[IndexCompare]) -> EntryRanges:
     return EntryRanges(entry_bounds(query.index_id, query.start, query.end) for query in queries)
 
 
-def lock_queries(overlay: Overlay, vote: int, queries: Sequence[IndexCompare]) -> None:
-    """The part's entry in the ledger must have `has_ranges`. `key_locks.unlock` ends the lock."""
+def query_lock_row(vote: int, queries: Sequence[IndexCompare]) -> Row:
     index_ids = sorted({query.index_id for query in queries})
     ranges = [list(bounds) for bounds in queried_ranges(queries).bounds]
-    overlay.put(query_lock_key(vote), encode_value([index_ids, ranges]))
+    return query_lock_key(vote), encode_value([index_ids, ranges])
 
 
 def read_query_locks(view: View, ledger: Ledger) -> QueryLocks:

@@ -19,7 +19,6 @@ from tests.simulation.worlds.commits.delays import LATE_S
 from tests.simulation.worlds.commits.queries.batching_logs import BatchingLogs
 from tests.simulation.worlds.commits.queries.clients import NAMES, QueryClients
 from tests.simulation.worlds.commits.queries.focus import draw_query_focus
-from tests.simulation.worlds.commits.queries.native_runs import counted_native_runs
 from tests.simulation.worlds.commits.queries.progress import QueryProgress
 from tests.simulation.worlds.commits.queries.sdk import simulated_sdk
 from tests.simulation.worlds.commits.queries.shards import IndexedShards
@@ -40,7 +39,7 @@ class QueryWorld(CommitSite):
         super().__init__(seed, echo, rng, draw_query_focus(seed, rng))
 
     def run(self) -> None:
-        with simulated_sdk(self), counted_native_runs(self.transcript.count):
+        with simulated_sdk(self):
             with self.short_times():
                 self.run_phase(self._main(), SETTLE_S)
             self.run_phase(QueryProgress(self, self.shards).run(), PROGRESS_S)
