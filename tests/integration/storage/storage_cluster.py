@@ -26,6 +26,7 @@ from flotta_storage.settings import StorageSettings
 from flotta_storage.upkeep.leader_duties import LeaderDuties
 
 from scripts.free_ports import free_port
+from tests.harness.gateway.fake_access import NO_CREDENTIALS
 from tests.harness.network import certificates
 from tests.harness.waiting import until
 
@@ -234,6 +235,7 @@ class Cluster:
                     "kvdb.coordinator.Coordinator",
                 ),
                 (cluster_pb2_grpc.add_ClusterServicer_to_server, self.coordinator, "flotta.cluster.v1.Cluster"),
+                NO_CREDENTIALS,
             ],
             listen=f"127.0.0.1:{self.coordinator_port}",
             token=TOKEN,
