@@ -22,8 +22,9 @@ def test_transfers_that_pick_their_accounts_in_each_run_all_commit(world, client
     world.run_program(partial(world.transfer, True, reads_together), clients)
 
 
-def test_first_burst_on_one_key_costs_one_rerun_each(world):
-    world.run_program(world.debit, clients=1)
+@pytest.mark.parametrize("work_s", [0, 0.06], ids=["short", "longer than a stall"])
+def test_first_burst_on_one_key_costs_one_rerun_each(world, work_s):
+    world.run_program(partial(world.debit, work_s), clients=1)
 
 
 def test_bookings_of_many_clients_all_finish(world):

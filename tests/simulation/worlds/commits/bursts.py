@@ -143,15 +143,18 @@ class BurstWorld(CommitSite):
         await self._burst(new_function, new_function)
         await self._check_sum(ACCOUNTS, 2 * (SERIAL_CALLS + self.calls))
 
-    async def debit(self) -> None:
-        """Each call also reads and writes keys of its own, so that one conflict does not show which key is hot."""
+    async def debit(self, work_s: float = 0) -> None:
+        """Each call also updates keys of its own and one that it shares with a few others, so that one conflict does
+        not show which key is hot."""
 
         async def store_events(number: int, t: Any) -> None:
             events = [f"{ACCOUNTS[0]}:{number}:{event}" for event in range(3)]
             await t.get_many(events)
             for event in events:
                 t.put(event, "1")
+            await t.increment(f"{ACCOUNTS[0]}:group:{number // 3}")
             await t.increment(ACCOUNTS[0])
+            await asyncio.sleep(work_s)
 
         def new_function() -> Function:
             return partial(store_events, next(self._numbers))

@@ -3,8 +3,8 @@ queries. Each of those *places* has a queue. `reservations` does the same among 
 
 Permits serve progress only: every commit validates its reads. So a wait may end early.
 
-The order is that of `CallQueue`: the oldest first, but the newest first while the oldest is late. If a queue does not
-advance for `PERMIT_S_MAX`, all its transactions stop waiting. A slow function, whose run takes over 125 ms, stops
+The order is that of `CallQueue`: the oldest first, but the newest first while the oldest is late. If the holders of a
+queue stay for `PERMIT_S_MAX`, all its transactions stop waiting. A slow function, whose run takes over 125 ms, stops
 waiting for a permit or a reservation while it has the time for two runs (`time_for_rerun_s`). It keeps waiting at a key
 that the last holder has written, because a run without the permit would only conflict with the next holder.
 
@@ -144,7 +144,10 @@ class AsyncPermit:
                 self._grant(now_s)
                 self._tidy(self.queues)
                 return 0
-            slowest = min(blocking, key=lambda queue: queue.moved_s)
+            held = [queue for queue in blocking if queue.holders]  # the others wait for an earlier caller's turn
+            if not held:
+                return min(end_s - now_s, PERMIT_S_MAX)
+            slowest = min(held, key=lambda queue: queue.moved_s)
             stalled_s = slowest.moved_s + PERMIT_S_MAX
             if now_s >= stalled_s:
                 self._dissolve(slowest)

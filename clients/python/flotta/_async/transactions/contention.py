@@ -175,6 +175,7 @@ class AsyncContention:
 
         `hot_entry`: the hot key as the last run has committed it, if that is known.
         """
+        self._loss = None  # its runs refer to this object
         queues = self._permit.queues
         if self._permit.state is PermitState.HOLDING:
             for place in self._keys:
