@@ -163,7 +163,7 @@ class AsyncPermit:
         self._tidy(left)
 
     def _withdraw(self) -> None:
-        """`_tidy` must follow."""
+        """Leave all queues, without advancing them. `_tidy` must follow."""
         for queue in self.queues.values():
             queue.holders.pop(self, None)
             queue.waiters.pop(self, None)
