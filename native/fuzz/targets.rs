@@ -36,10 +36,11 @@ mod host_options;
 
 use bytes::{Bytes, BytesMut};
 use flotta_native::fast_path::commit_request::CommitRequest;
-use flotta_native::fast_path::page::{Page, Pages};
 use flotta_native::fast_path::puts::Put;
 use flotta_native::fast_path::request::{read, Limits, Method, Request};
 use flotta_native::fast_path::routes::Table;
+use flotta_native::fast_path::scan_call::read_scan;
+use flotta_native::fast_path::scan_request::PageLimits;
 use flotta_native::kv::commit_messages::{read_finish, Decide, Part};
 use flotta_native::link::wire as link;
 use flotta_native::proto::{bytes_in, Fields, Value};
@@ -228,16 +229,14 @@ pub fn fast_path_requests(input: &[u8]) {
     let Some(method) = Method::of(paths[usize::from(*path) % paths.len()]) else { return };
     let limits =
         Limits { value_bytes_max: 1 << 10, items_max: 8, batch_bytes_max: 1 << 12, has_spans: false };
-    let mut pages = Pages::default();
-    pages.rows_max = 100;
-    pages.page_bytes_max = 1 << 10;
-    if let Some((page, request)) = Page::read(message, &pages) {
+    let scan = Method::of("/flotta.kv.v1.Kv/Scan").unwrap();
+    let page_limits = PageLimits { rows_max: 100, bytes_max: 1 << 10 };
+    if let Some((_, page, request)) = read_scan(scan, message, limits, page_limits, &Default::default()) {
         let mut frame = Vec::new();
-        let range = page.range(1.0);
+        let range = page.request(1.0, 1.0);
         Request { value: &range, ..request }.put_into(&mut frame, b"\x1a\x01s\x20\x07", 5, 900);
-        assert!(Fields(&frame).all(|field| field.is_some()) && pages.bytes() > 0);
+        assert!(Fields(&frame).all(|field| field.is_some()));
     }
-    assert_eq!(pages.bytes(), 0);
     let Some(requests) = read(method, message, limits) else { return };
     for request in requests {
         let mut frame = Vec::new();

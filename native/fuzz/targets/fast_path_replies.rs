@@ -93,8 +93,8 @@ fn router(path: &str) -> Router<()> {
     });
     router.serve([path].into_iter());
     router.permissions.allows_all = true;
-    router.pages.rows_max = 100;
-    router.pages.page_bytes_max = 1 << 10;
+    router.pages.limits.rows_max = 100;
+    router.pages.limits.bytes_max = 1 << 10;
     router.links.add(LINK, "node");
     let mut table =
         Table { has_tags: true, writable_id: Some("g1".into()), places: vec![0, 1], ..Table::default() };

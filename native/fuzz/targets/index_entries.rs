@@ -1,9 +1,7 @@
 //! A client's value, under an index of each type. Its position must split into the parts and the key again, and must
-//! not depend on the space around the value. The input is also read as a query of that index.
+//! not depend on the space around the value.
 
-use flotta_native::fast_path::query::Query;
-use flotta_native::fast_path::routes::Table;
-use flotta_native::kv::index::{is_part, CurrentEncoder, Encoder, INVALID, MISFIT};
+use flotta_native::kv::index::{CurrentEncoder, Encoder, INVALID, MISFIT, NULL};
 use flotta_native::kv::stored::Head;
 use flotta_native::limits::{INDEXED_BYTES_MAX, LIST_ITEMS_MAX, POSITIONS_BYTES_MAX};
 
@@ -29,15 +27,7 @@ pub fn check(input: &[u8]) {
         if parts != [INVALID] {
             assert!(parts.len() <= INDEXED_BYTES_MAX && parts.ends_with(b"#"));
             assert_eq!(parts.iter().filter(|byte| **byte <= b'#').count(), 4);
-            assert!(is_part(kind, parts.split_inclusive(|byte| *byte == b'#').next().unwrap()));
-        }
-        let query_fields = vec![("a".to_string(), kind), ("$tag".to_string(), 1)];
-        let indexes = [("i".to_string(), (1, query_fields, Vec::new()))].into();
-        if let Some(query) = Query::read(input, &[("t".into(), Table { indexes, ..Table::default() })].into())
-        {
-            assert!(
-                query.start[0] > INVALID && query.start.len().max(query.end.len()) <= 2 * INDEXED_BYTES_MAX
-            );
+            assert!(parts.starts_with(NULL) || parts.starts_with(&[b"?sifbdtu"[kind], b':']));
         }
     }
 }

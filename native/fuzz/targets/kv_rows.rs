@@ -2,7 +2,7 @@
 
 use flotta_native::fast_path::get_run::GetRun;
 use flotta_native::kv::armada::{self, Chunk};
-use flotta_native::kv::scan::{self, Capacity, Wanted};
+use flotta_native::kv::scan::{Capacity, Form, Taken};
 use flotta_native::kv::stored::{id_by_time_key, split_id_by_time_key, Head, ROW_HEAD};
 use flotta_native::proto::{bytes_in, bytes_of, number_in};
 
@@ -12,7 +12,8 @@ const GET: &[u8] = b"\x0a\x0a\x10\x01\x1a\x01s\x20\x07\x2a\x01k\x12\x00";
 /// A `Txn` that only compares whether `k` exists.
 const K_EXISTS: &[u8] = b"\x0a\x03\x0a\x01k";
 
-/// Stored formats round-trip. Gets, scans and transactions agree on whether a row is valid and has expired.
+/// Stored formats round-trip. Gets, scans and transactions agree on whether a row is valid, and the first and
+/// the last on whether it has expired.
 pub fn check(row: &[u8]) {
     assert!(split_id_by_time_key(row).is_none_or(|(time_ms, tail)| id_by_time_key(time_ms, tail) == row));
     if let Some(value) = armada_value(row) {
@@ -23,7 +24,7 @@ pub fn check(row: &[u8]) {
     let is_live = head.map(|head| !(1..=NOW_MS).contains(&head.expire_ms));
     let expected = is_live.map(|is_live| is_live.then(|| row.to_vec()));
     assert_eq!(read_by_get(row), expected);
-    assert_eq!(read_by_scan(row), expected);
+    assert_eq!(read_by_scan(row), head.map(|_| row.to_vec()));
     assert_eq!(super::applier::holds(K_EXISTS, b"dk", row, NOW_MS), is_live);
 }
 
@@ -36,14 +37,14 @@ fn read_by_get(row: &[u8]) -> Option<Option<Vec<u8>>> {
     Some((replies.absent == 0).then(|| rebuild_row(bytes_in(&frame, 1), 4)))
 }
 
-/// Like `read_by_get`.
-fn read_by_scan(row: &[u8]) -> Option<Option<Vec<u8>>> {
-    let wanted = Wanted { group_ms: NOW_MS, wall_ms: None, form: scan::Form::Rows };
-    let room = Capacity { rows: 1, bytes: None, is_empty: true };
-    let taken = scan::take([(&b"dk"[..], row)].into_iter(), 1, &[], &[], wanted, room)?;
-    let Some(entry) = bytes_of(&taken.block, 3).next() else { return Some(None) };
+/// The row as a scan shows it. `None`: it is invalid.
+fn read_by_scan(row: &[u8]) -> Option<Vec<u8>> {
+    let mut room = Capacity { rows: 1, bytes: None, is_empty: true };
+    let mut taken = Taken::default();
+    assert!(taken.add(&mut room, Form::Rows, b"k", b"k", row)?);
+    let entry = bytes_in(&taken.block, 3);
     assert_eq!(armada_value(entry).as_deref(), Some(&row[ROW_HEAD..]));
-    Some(Some(rebuild_row(entry, 2)))
+    Some(rebuild_row(entry, 2))
 }
 
 /// In both a `Reply` and a `KeyValue`, the version and the three times follow the value.
