@@ -7,6 +7,8 @@ Invariants:
   half name the chosen one.
 - A process that knows its cluster stays there, unless it `follows` the list. It skips coordinators of other clusters,
   and logs each of them once.
+- A process exits if the first coordinators that answer all run a release below the floor. One that returns with such a
+  release later does not end it.
 - A process whose addresses are all wrong says so in its log, with the reason for each address.
 """
 
@@ -22,6 +24,7 @@ from typing import Final
 import grpc
 import grpc.aio
 from flotta_cluster.cluster_ids import ClusterChoice, mixed_clusters_reason
+from flotta_cluster.features import below_floor_message, is_below_floor, release_order
 from flotta_proto.kvdb.coordinator_pb2 import (
     CoordinatorRoster,
     GetCoordinatorLeaderRequest,
@@ -78,6 +81,7 @@ class CoordinatorList:
         self._looking = asyncio.Lock()
         self._failures: dict[str, str] = {}  # address → why it gave no answer, until one has answered
         self._has_answered = False
+        self._has_met_supported = False  # a coordinator whose release is not below the floor
         self._warn_s = math.inf  # when the next warning about the whole list is due
         self._log = get_logger("coordinators")
         self.reached: set[str] = set()  # addresses that answered the last check
@@ -107,6 +111,7 @@ class CoordinatorList:
             self._answers.clear()
             asked = self.addresses.candidates()
             answers = await asyncio.gather(*(self._ask(address) for address in asked))
+            self._refuse_older_cluster()
             self._warn_if_all_fail(now_s())
             reported = {address: cluster_id for address, cluster_id in zip(asked, answers, strict=True) if cluster_id}
             if not self._own.cluster_id and (reason := mixed_clusters_reason(reported)):
@@ -136,6 +141,15 @@ class CoordinatorList:
         self.unreachable.intersection_update(self.addresses)
         if self._store is not None:
             await self._store(self.addresses.roster)
+
+    def _refuse_older_cluster(self) -> None:
+        """Its processes would ignore the fields of a request that they do not know, and give wrong results."""
+        releases = {address: answer.release for address, answer in self._answers.items()}
+        older = [address for address, release in releases.items() if release_order(release) and is_below_floor(release)]
+        if len(older) < len(releases):
+            self._has_met_supported = True
+        if older and not self._has_met_supported:
+            raise StartupError(below_floor_message(f"the coordinator at {min(older)}"))
 
     def _warn_if_all_fail(self, now_s: float) -> None:
         if self._has_answered:

@@ -1,4 +1,4 @@
-"""What a process logs about the coordinators in its settings."""
+"""What a process logs about the coordinators in its settings, and which of their releases it accepts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ from unittest import mock
 import grpc
 import grpc.aio
 import pytest
+from flotta_cluster.features import FLOOR_RELEASE
 from flotta_proto.kvdb.coordinator_pb2 import GetCoordinatorLeaderResponse
+from flotta_runtime.errors import StartupError
 from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.rpc import coordinator_list
 from flotta_runtime.rpc.coordinator_list import WARN_AFTER_S, WARN_EVERY_S, CoordinatorList
@@ -23,20 +25,20 @@ class Process:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, answers: Answers) -> None:
         self.answers, self.now_s = answers, 100.0
+        self.releases = dict.fromkeys(answers, FLOOR_RELEASE)
         dial: Any = lambda address: SimpleNamespace(grpc=address, metadata=())  # noqa: E731
         self.list = CoordinatorList(OwnCluster(), tuple(answers), dial)
         self.list._log = self.log = mock.Mock()
         monkeypatch.setattr(coordinator_list, "CoordinatorStub", self.stub)
-        monkeypatch.setattr(coordinator_list, "ClusterStub", self.stub)
 
     def stub(self, address: str) -> Any:
         async def answer(request: object, **options: object) -> GetCoordinatorLeaderResponse:
             code = self.answers[address]
             if code is not None:
                 raise grpc.aio.AioRpcError(code, mock.Mock(), mock.Mock(), f"{code.name} there")
-            return GetCoordinatorLeaderResponse()
+            return GetCoordinatorLeaderResponse(release=self.releases[address])
 
-        return SimpleNamespace(GetCoordinatorLeader=answer, CoordinatorStatus=answer)
+        return SimpleNamespace(GetCoordinatorLeader=answer)
 
     async def warnings_after(self, seconds: float) -> int:
         self.now_s += seconds
@@ -63,3 +65,21 @@ async def test_late_or_stopping_coordinators_are_not_logged(monkeypatch: pytest.
     await process.warnings_after(WARN_AFTER_S)
     process.answers |= silent
     assert await process.warnings_after(WARN_EVERY_S) == 0
+
+
+async def test_process_does_not_start_in_a_cluster_below_the_floor(monkeypatch: pytest.MonkeyPatch) -> None:
+    process = Process(monkeypatch, {"a:1": grpc.StatusCode.UNAVAILABLE, "b:2": grpc.StatusCode.UNAVAILABLE})
+    process.releases["b:2"] = "0.9.0"
+    await process.list.check()
+    process.answers["b:2"] = None
+    with pytest.raises(StartupError, match=f"coordinator at b:2 runs a release before {FLOOR_RELEASE}.*upgrade it"):
+        await process.list.check()
+
+
+async def test_one_returning_older_coordinator_ends_no_process(monkeypatch: pytest.MonkeyPatch) -> None:
+    process = Process(monkeypatch, {"a:1": None, "b:2": None})
+    process.releases["b:2"] = "0.9.0"
+    await process.list.check()
+    process.answers["a:1"] = grpc.StatusCode.UNAVAILABLE
+    await process.list.check()
+    assert process.list.reached == {"b:2"}
