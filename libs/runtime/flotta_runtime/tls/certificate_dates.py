@@ -43,8 +43,16 @@ class Certificate:
 
 def certificates_in(pem: bytes) -> list[Certificate]:
     """All certificates that can be read, in order. `cryptography` would refuse a whole file for one that cannot."""
-    ders = map(ssl.PEM_cert_to_DER_cert, _PEM.findall(pem.decode("ascii", "replace")))
-    return [certificate for certificate in map(read_certificate, ders) if certificate is not None]
+    blocks = _PEM.findall(pem.decode("ascii", "replace"))
+    return [certificate for certificate in map(_read_block, blocks) if certificate is not None]
+
+
+def _read_block(block: str) -> Certificate | None:
+    try:
+        der = ssl.PEM_cert_to_DER_cert(block)
+    except ValueError:  # not base64
+        return None
+    return read_certificate(der)
 
 
 def read_certificate(der: bytes) -> Certificate | None:

@@ -49,8 +49,9 @@ def test_names_and_dates_are_read(authority: Authority) -> None:
         assert (certificate.name, certificate.issuer_name) == ("dated", "test-ca")
 
 
-def test_unreadable_certificate_hides_no_other(authority: Authority) -> None:
-    unreadable = b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+@pytest.mark.parametrize("body", [b"AAAA", b"AAAAA", b"AA\xffAA"], ids=["not DER", "truncated", "not ASCII"])
+def test_unreadable_certificate_hides_no_other(authority: Authority, body: bytes) -> None:
+    unreadable = b"-----BEGIN CERTIFICATE-----\n" + body + b"\n-----END CERTIFICATE-----\n"
     assert [ca.name for ca in certificates_in(unreadable + authority.cert.read_bytes())] == ["test-ca"]
 
 
