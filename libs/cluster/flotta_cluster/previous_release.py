@@ -1,4 +1,4 @@
-"""What servers keep only because release 0.10.0 still calls or reads it. Pure.
+"""What this release keeps only to run beside release 0.10.0. Pure.
 
 A release runs beside the servers and SDKs of the one before it, and no older ones. So the next release deletes all that
 is named here, with its handlers and messages, and lists what it keeps for this one.
@@ -7,6 +7,16 @@ Smart clients of 0.10.0 send gets and writes to `flotta.storage.v1.Shards.Execut
 stays, but only those clients need it to accept writes.
 
 Its SDK reserves sooner if the response to a commit is `queued`. This release reads that field only after a `Reserve`.
+
+These branches are for servers of 0.10.0:
+
+- `UndoWriter.can_keep_creation_times` in the SDK takes INVALID_ARGUMENT for a missing step `restore`.
+- `flotta_admin/operations/sign_outs.py` goes on without `Gateways.MergeEndedSessions`.
+- `flotta_embedded/database/membership.py` sends only the name to a leader that lacks the newer command.
+- `flotta_gateway/mirrors/replication/source_lineage.py` follows a source whose upgrade to 0.10.0 is held. Its proof
+  without witnesses stays, for stored mirrors and for Armada.
+
+`tests/releases/mixed_closing.py` upgrades from 0.10.0, the last release that was open by default.
 """
 
 from __future__ import annotations

@@ -123,7 +123,7 @@ class SignOuts:
     async def _exchange(self) -> None:
         try:
             self._confirmed = await self._coordinators.merge_ended_sessions(self._record)
-        except PreconditionFailed:  # coordinators of an earlier release, which know no sign-outs
+        except PreconditionFailed:  # coordinators of 0.10.0, which know no sign-outs
             self._confirmed = EndedSessions()
         except ServiceError as error:
             if self._confirmed is not None:
