@@ -180,19 +180,6 @@ def test_many_readers_leave_writers_most_of_the_time(node):
     assert 0 < sum(paused) < len(paused) / 2
 
 
-def ignore_field(monkeypatch, name):
-    """As a node of an older release does."""
-    open_view = Views._open_view
-    monkeypatch.setattr(Views, "_open_view", lambda views, r, answer: r.ClearField(name) or open_view(views, r, answer))
-
-
-def test_an_older_node_is_detected(node, monkeypatch):
-    ignore_field(monkeypatch, "pause_ms")
-    assert "runs a release without strict snapshots" in node.cluster.run(opening(node)).status.message
-    node.cluster.wait(50)
-    assert not len(node.process.handler.parts["views"])
-
-
 def test_a_transaction_between_the_views_of_two_tables_is_whole(node, monkeypatch):
     create(node, "a", "b")
     _, finish = open_slowly(node, monkeypatch, opening(node, "a", "b", strict=False))

@@ -133,18 +133,17 @@ class AsyncMapWatch:
         return self._is_decided
 
     async def _cluster_of(self, address: str, failures: list[str]) -> str | None:
-        """The id of a coordinator's cluster. Empty: it does not answer, or belongs to no cluster yet. None: its release
-        reports no id."""
+        """The id of a coordinator's cluster. Empty: it does not answer, or belongs to no cluster yet. None: it answers
+        with an error."""
         try:
             leader = await self._request(address, "GetCoordinatorLeader", pb.GetCoordinatorLeaderRequest())
-            self._named.update(leader.peers)
-            if leader.cluster_id:
-                return str(leader.cluster_id)
-            answer = await self._request(address, "GetShardMap", pb.GetShardMapRequest())  # earlier release
         except RpcError as error:
             failures.append(f"the coordinator at {address} says {error}")
             return "" if error.code in UNANSWERED else None
-        return str(answer.state.cluster_id) or None
+        self._named.update(leader.peers)
+        if not leader.cluster_id:
+            failures.append(f"the coordinator at {address} belongs to no cluster yet")
+        return str(leader.cluster_id)
 
     async def _request(self, address: str, name: str, request: Message, metadata: Metadata = ()) -> Any:
         method = _COORDINATOR[name]

@@ -133,7 +133,7 @@ class CoordinatorClient:
 
     async def map_changes(self, version: int) -> coordinator_pb2.ShardMapDelta | None:
         """The records that changed since this version of the map, or the whole map; None if it still has this version.
-        A coordinator makes this faster than the whole map. PreconditionFailed if it cannot."""
+        A coordinator makes this faster than the whole map."""
         if await self._newer(coordinator_pb2.GetShardMapRequest(if_version_gt=version)) is None:
             return None
 

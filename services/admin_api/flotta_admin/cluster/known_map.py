@@ -10,11 +10,10 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from flotta_cluster.errors import PreconditionFailed, ServiceError
+from flotta_cluster.errors import ServiceError
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.clock import Clock
 from flotta_runtime.own_cluster import OwnCluster
@@ -112,10 +111,9 @@ class MapCache:
         """None: the known map is the newest."""
         version = known.map_version if self._own.cluster_id in ("", known.cluster_id) else 0
         if version and len(known.shards) > self._whole_max:
-            with suppress(PreconditionFailed):  # a coordinator of an earlier release
-                delta = await self._coordinators.map_changes(version)
-                if delta is None:
-                    return None
-                if (newer := await asyncio.to_thread(changed, known, delta)) is not None:
-                    return newer
+            delta = await self._coordinators.map_changes(version)
+            if delta is None:
+                return None
+            if (newer := await asyncio.to_thread(changed, known, delta)) is not None:
+                return newer
         return await self._coordinators.newer_state(version, takes_long=self._takes_long)

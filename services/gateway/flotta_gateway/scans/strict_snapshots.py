@@ -11,7 +11,6 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import KvCode, PreconditionFailed
 from flotta_cluster.hashing import has_tags, is_within_one_tag, table_key_hash, table_of
 from flotta_cluster.requests.request_limits import WRITE_PAUSE_MS_MAX
@@ -69,13 +68,8 @@ class StrictSnapshots(TableSnapshots):
         if not all(part.view for snapshot in snapshots for part in snapshot.parts):
             raise too_many_views()
         refusals = [failure for table in opened for failure in table.failures if failure.code in _REFUSALS]
-        if refusals or not all(view.reply.is_held for table in opened for view in table.views):
-            text = "a storage node runs a release without strict snapshots"
-            raise (
-                RequestFailed(refusals[0])
-                if refusals
-                else PreconditionFailed(text, ErrorInfo(ErrorReason.UPGRADE_REQUIRED))
-            )
+        if refusals:
+            raise RequestFailed(refusals[0])
         parts = [part for snapshot in snapshots for part in snapshot.parts]
         for part, answer in zip(parts, await self._confirm(parts, self._clock.monotonic_ms() + pause_ms), strict=True):
             if answer is None:

@@ -48,11 +48,7 @@ async def lock_namespace(gateway: FaceContext, context: Any) -> AsyncIterator[No
     except NotFound as error:
         if _table_id(gateway) != table_id:
             raise Unavailable(f"{TABLE} was dropped") from error  # a retry creates it again
-        # The namespace came to an older cluster by a restore or a mirror, or an older node has joined.
-        raise PreconditionFailed(
-            f"the leader of {TABLE} runs a release without client.lock: upgrade it",
-            ErrorInfo(ErrorReason.UPGRADE_REQUIRED),
-        ) from error
+        raise
 
 
 async def _create(gateway: FaceContext, deadline_ms: float) -> str:
