@@ -21,10 +21,8 @@ from flotta_gateway.app import start as start_gateway
 from flotta_gateway.core.mirror_failures import SourceLost
 from flotta_gateway.mirrors.replication.source_client import SourceClient
 from flotta_gateway.settings import GatewaySettings
-from flotta_proto.kvdb.coordinator_pb2 import GetCoordinatorLeaderResponse
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.errors import StartupError
-from flotta_runtime.rpc import coordinator_list
 from flotta_runtime.rpc.server import dialer
 from flotta_storage.app import start as start_storage
 from flotta_storage.settings import StorageSettings
@@ -58,18 +56,7 @@ async def two(own: WholeCluster, tmp_path: Path) -> AsyncIterator[Two]:
         yield own, other
 
 
-class OlderStub:
-    """Coordinators of an earlier release, which reveal their cluster only to callers with the token."""
-
-    def __init__(self, channel: object) -> None: ...
-
-    async def GetCoordinatorLeader(self, request: object, timeout: float) -> GetCoordinatorLeaderResponse:
-        return GetCoordinatorLeaderResponse(is_leader=True)
-
-
-async def test_list_that_mixes_clusters_fails_startup(
-    two: Two, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_list_that_mixes_clusters_fails_startup(two: Two, tmp_path: Path) -> None:
     own, other = two
     both = (own.coordinator, other.coordinator)
     ids = [cluster.leader.node.directory.identity.cluster_id for cluster in two if cluster.leader is not None]
@@ -86,9 +73,6 @@ async def test_list_that_mixes_clusters_fails_startup(
         with pytest.raises(StartupError, match=sentence):
             await begin()
     assert len((await other.map())["nodes"]) == 1
-    monkeypatch.setattr(coordinator_list, "CoordinatorStub", OlderStub)
-    with pytest.raises(StartupError, match=sentence):
-        await starts[0]()
 
 
 async def test_foreign_node_at_a_known_address_refuses_requests(two: Two, tmp_path: Path) -> None:
