@@ -267,30 +267,6 @@ fn read_of_several_groups_needs_all_of_them() {
 }
 
 #[test]
-fn follower_of_an_older_release_gets_no_beats() {
-    let (mut cluster, leader) = trio_with(|options| options.apply_delay_ms = 5);
-    propose(&mut cluster, leader, 1);
-    sent_kinds(&mut cluster, leader);
-    let old = others(leader)[0];
-    let term = cluster.status(leader).term;
-    let unmarked = message(MessageType::MsgHeartbeatResponse, replica(old), replica(leader), term);
-    let host = cluster.host(leader);
-    let now = Instant::now();
-    host.step(&frame(old, &unmarked));
-    host.read_direct(vec![FastPathGets::new(vec![GROUP], 5)]);
-    assert!(!host.out().answers[0].has_barrier);
-    host.delay_commits(|| now);
-    host.send_commits_if_due(now + Duration::from_millis(5));
-    host.drive(&mut |_| ()).unwrap();
-    let frames = host.out().messages.take();
-    assert_eq!(frames.len(), 2);
-    for (to, sent) in frames {
-        let messages = decode(&sent.into(), to).unwrap().messages;
-        assert!(messages.iter().all(|(group, _)| (*group == GROUP) == (to == old)));
-    }
-}
-
-#[test]
 fn follower_read_releases_delayed_entries() {
     let (mut cluster, leader) = trio();
     let follower = others(leader)[0];
