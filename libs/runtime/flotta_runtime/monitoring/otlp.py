@@ -12,6 +12,7 @@ from opentelemetry.util.re import parse_env_headers
 
 from flotta_runtime.errors import StartupError
 from flotta_runtime.monitoring.spans import throttle_log
+from flotta_runtime.path_checks import is_dir
 
 
 def _hide_header(record: logging.LogRecord) -> bool:
@@ -28,9 +29,10 @@ logging.getLogger(parse_env_headers.__module__).addFilter(_hide_header)
 def _check_tls_files(session: requests.Session) -> None:
     """The exporter reads them only when it connects, and would drop every span."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if isinstance(session.verify, str) and not Path(session.verify).is_dir():
+    if isinstance(session.verify, str):
         try:
-            context.load_verify_locations(session.verify)
+            if not is_dir(Path(session.verify)):
+                context.load_verify_locations(session.verify)
         except OSError as error:
             raise StartupError(f"OTEL_EXPORTER_OTLP_CERTIFICATE: cannot load {session.verify}: {error}") from error
     if session.cert:
