@@ -533,6 +533,54 @@ def armada_rows(
 _Outcome: TypeAlias = tuple[int, int, bytes, bool]
 _Request: TypeAlias = tuple[bytes, bytes, bytes]
 
+_KeyRange: TypeAlias = tuple[bytes, bytes]
+
+@type_check_only
+class _AppliedShard(Protocol):
+    """A `ShardState`."""
+
+    @property
+    def shard_id(self) -> str: ...
+    @property
+    def table(self) -> str: ...
+    @property
+    def epoch(self) -> int: ...
+    @property
+    def shard_index(self) -> int: ...
+    @property
+    def shard_count(self) -> int: ...
+    @property
+    def has_tags(self) -> bool: ...
+    @property
+    def has_timed_ids(self) -> bool: ...
+    @property
+    def sealed(self) -> bool: ...
+    @property
+    def is_source(self) -> bool: ...
+
+@type_check_only
+class _RowsHost(Protocol):
+    """A `RowsHost`, which describes the methods."""
+
+    @property
+    def read(self) -> Callable[[list[bytes]], list[bytes | None]]: ...
+    def scan(
+        self, bounds: _KeyRange, reverse: bool, skips_foreign: bool, own: list[tuple[bytes, bytes | None]], /
+    ) -> _Rows: ...
+    def owns_ranges(self, ranges: list[_KeyRange], /) -> bool: ...
+    def has_indexed_ids(self) -> bool: ...
+    def outdated_ids(self, now_ms: int, limit: int, /) -> list[bytes]: ...
+
+@type_check_only
+class _ShardHost(_RowsHost, Protocol):
+    """A `ShardHost`, which describes the methods."""
+
+    def is_blocked(
+        self, wanted: tuple[list[bytes], list[bytes], list[_KeyRange], list[_KeyRange]], now_ms: int, /
+    ) -> bool: ...
+    def check_queries(self, queries: list[bytes], now_ms: int, /) -> tuple[int, list[tuple[bytes, int]]]: ...
+    def range_locks(self, vote: int, scans: list[_KeyRange], queries: list[bytes], /) -> list[tuple[bytes, bytes]]: ...
+
 @final
 class AppliedRun:
     """The outcome of consecutive log entries. A run has either only writes or none."""
@@ -571,24 +619,26 @@ class AppliedRun:
 
 @final
 class Applier:
-    """Applies `kv.write`, `kv.txn`, `kv.take`, `kv.prepare`, `kv.decide` and `kv.finish` to a shard with this
-    `ShardState`. It stores nothing, and reads through a `ShardHost`; all methods but `apply` need only a `RowsHost`.
+    """Applies `kv.write`, `kv.txn`, `kv.take`, `kv.prepare`, `kv.decide` and `kv.finish` to a shard. It stores
+    nothing, and reads through a host.
 
     Exceptions of the host pass through. ValueError if an entry or a stored row is malformed."""
 
-    def __new__(cls, state: object) -> Self: ...
+    def __new__(cls, state: _AppliedShard) -> Self: ...
     def apply(
-        self, host: object, entries: Sequence[bytes], ledger: bytes | None, revision: int, now_ms: int
+        self, host: _ShardHost, entries: Sequence[bytes], ledger: bytes | None, revision: int, now_ms: int
     ) -> AppliedRun:
         """Apply the first entry, which has `revision`, and as many of the following ones as fit into its run. `ledger`
         and `now_ms` are the shard's before them."""
-    def read_txn(self, host: object, txn: bytes, revision: int, now_ms: int) -> _Outcome:
+    def read_txn(self, host: _RowsHost, txn: bytes, revision: int, now_ms: int) -> _Outcome:
         """Run a serialised `flotta.txn.v1.Txn` that only reads."""
     def earlier_outcomes(
-        self, host: object, requests: Sequence[_Request], revision: int, now_ms: int
+        self, host: _RowsHost, requests: Sequence[_Request], revision: int, now_ms: int
     ) -> list[_Outcome | None]:
         """For each key, request id and fingerprint, the outcome if the request is repeated or untimely."""
-    def record(self, host: object, requests: Sequence[_Request], outcomes: Sequence[bytes], now_ms: int) -> AppliedRun:
+    def record(
+        self, host: _RowsHost, requests: Sequence[_Request], outcomes: Sequence[bytes], now_ms: int
+    ) -> AppliedRun:
         """The puts and deletes that record an encoded outcome for each request."""
 
 @type_check_only

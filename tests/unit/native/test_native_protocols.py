@@ -12,7 +12,7 @@ import pytest
 NATIVE = Path(__file__).parents[3] / "native"
 INTERNED = re.compile(r'intern!\(\s*[^,]+,\s*"(\w+)"')
 LITERAL = re.compile(r'\.(?:(?:get|set|has|del)attr\w*|call_method[01]?)\(\s*(?:py,\s*)?"(\w+)"')
-EXTRACTED_STRUCT = re.compile(r"#\[derive\([^)]*\bFromPyObject\b[^)]*\)\]\s*(?:pub )?struct [\w<>']+ \{(.*?)\}", re.S)
+EXTRACTED_STRUCT = re.compile(r"derive\([^)]*\bFromPyObject\b[^)]*\)+\]\s*(?:pub )?struct [\w<>']+ \{(.*?)\}", re.S)
 FIELD = re.compile(r"^\s*(?:pub )?(\w+):", re.M)
 
 
