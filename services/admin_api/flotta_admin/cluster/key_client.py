@@ -1,4 +1,7 @@
-"""Reads and writes keys through gateways, with the caller's token. So the gateways enforce permissions.
+"""Reads and writes keys with the SDK, and with the caller's token. So the gateways enforce permissions.
+
+The SDK builds the requests and reads the responses. This module chooses the gateway, among those that the coordinators
+list, and tries each only once, so that a page reports a failure at once.
 
 Invariants:
 - Without a token the gateway gets a request of `anonymous`. The internal token never goes to a gateway.
@@ -11,24 +14,35 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from datetime import timedelta
 from typing import Any, Final, NamedTuple
-from uuid import uuid4
 
 import grpc.aio
-from flotta._core.messages import ERRORS as SDK_ERRORS
-from flotta.errors import FlottaError, UnavailableError
-from flotta.transport.methods import Method, service
+from flotta import errors as sdk_errors
+from flotta._async import table_admin
+from flotta._async.calls import AsyncCalls
+from flotta._async.commits.transactions import commit
+from flotta._async.connections import AsyncConnections
+from flotta._async.gateways import AsyncGateways
+from flotta._async.indexes.index_calls import list_statuses, send_query
+from flotta._async.queues.queue_stats import read_queue_page
+from flotta._async.scans import AsyncPager
+from flotta._core.messages import get_request, put_request, raise_unless_read, version_of
+from flotta._core.request_ids import WriteIds
+from flotta._core.requests.attempts import Attempts
+from flotta._core.requests.retries import READ, RetryPolicy
+from flotta.models import Delete, Entry
+from flotta.transport.methods import Method
 from flotta_cluster import errors
 from flotta_cluster.error_info import Effect, ErrorInfo, ErrorReason
 from flotta_cluster.errors import ServiceError, Timeout, Unavailable, VersionMismatch
 from flotta_cluster.grpc_errors import from_rpc_error
-from flotta_cluster.hashing import has_tags
-from flotta_cluster.indexes.definitions import statuses_in
+from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
 from flotta_cluster.tables.table_lists import has_hidden_tables
 from flotta_cluster.tables.table_names import table_name_fault
-from flotta_proto.flotta import indexes_pb2, kv_pb2, kv_tables_pb2, queue_stats_pb2, tables_pb2, txn_pb2
+from flotta_proto.flotta import indexes_pb2, kv_pb2, txn_pb2
 from flotta_proto.flotta.queue_stats_pb2 import ListQueuesRequest, ListQueuesResponse
 from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_runtime.rpc.server import Channels, Dial
@@ -43,24 +57,19 @@ ATTEMPT_S: Final = 8.0
 BYTES_PER_S: Final = 1 << 20  # large requests get so much more time
 KNOWN_S: Final = 5.0  # how long a list of gateways is used
 LIST_S: Final = 1.0  # longest wait for a new list, if there is an old one
+STEP_MS: Final = 3 * REQUEST_S * 1000  # a call of the SDK may have several requests
 
-_KV: Final = service(kv_tables_pb2, "Kv")
-_TABLES: Final = service(tables_pb2, "Tables")
-_TRANSACTIONS: Final = service(txn_pb2, "Transactions")
-_INDEXES: Final = service(indexes_pb2, "Indexes")
-_QUERIES: Final = service(indexes_pb2, "IndexQueries")
-_QUEUES: Final = service(queue_stats_pb2, "QueueStatistics")
-_ERRORS: Final[dict[int, type[ServiceError]]] = {
-    pb.Status.INVALID_ARGUMENT: errors.InvalidArgument,
-    pb.Status.ALREADY_EXISTS: VersionMismatch,  # a create expects the key not to exist
-    pb.Status.NOT_FOUND: VersionMismatch,  # a write was meant for a version that is gone
-    pb.Status.VERSION_MISMATCH: VersionMismatch,
-    pb.Status.PRECONDITION_FAILED: errors.PreconditionFailed,
-    pb.Status.PAYLOAD_TOO_LARGE: errors.PayloadTooLarge,
-    pb.Status.TIMEOUT: Timeout,
-    pb.Status.INTERNAL: Timeout,
-    pb.Status.NO_TABLE: errors.NotFound,
-    pb.Status.PERMISSION_DENIED: errors.PermissionDenied,
+_ERRORS: Final[dict[type[Exception], type[ServiceError]]] = {  # the first match counts
+    sdk_errors.PayloadTooLargeError: errors.PayloadTooLarge,
+    sdk_errors.InvalidArgumentError: errors.InvalidArgument,
+    sdk_errors.AlreadyExistsError: VersionMismatch,  # a create expects the key not to exist
+    sdk_errors.VersionMismatchError: VersionMismatch,
+    sdk_errors.PreconditionFailedError: errors.PreconditionFailed,
+    sdk_errors.OutcomeUnknownError: Timeout,
+    sdk_errors.InternalError: Timeout,
+    sdk_errors.NoTableError: errors.NotFound,
+    sdk_errors.NoIndexError: errors.NotFound,
+    sdk_errors.PermissionDeniedError: errors.PermissionDenied,
 }
 _UNKNOWN: Final = "Timed out: the change may or may not have been applied. Check the key before you retry. Cause: "
 
@@ -82,6 +91,7 @@ class KeyClient:
     def __init__(self, coordinators: CoordinatorClient, dial: Dial) -> None:
         self._coordinators = coordinators
         self._channels = Channels(dial, CHANNELS_MAX)
+        self._ids = WriteIds()
         self._values = asyncio.Semaphore(VALUES_MAX)
         self._known: list[tuple[str, bool]] = []  # addresses of gateways, and whether each passes on writes to mirrors
         self._known_until_s = 0.0
@@ -90,115 +100,111 @@ class KeyClient:
     async def close(self) -> None:
         await self._channels.close()
 
+    @contextmanager
+    def sdk_calls(self, token: str, table: str = DEFAULT_TABLE) -> Iterator[AsyncCalls]:
+        """Yield calls that share no rows with other callers. The SDK's errors leave the block as ServiceErrors."""
+        gateways = _Gateways(self, token)
+        try:
+            yield AsyncCalls(AsyncConnections(lambda: gateways), STEP_MS, self._ids, table=table)
+        except sdk_errors.FlottaError as error:
+            kind = next((kind for raised, kind in _ERRORS.items() if isinstance(error, raised)), Unavailable)
+            if gateways.has_sent_write and error.effect is Effect.UNKNOWN:
+                raise _in_doubt(str(error)) from error
+            raise kind(gateways.invalid_message or str(error), ErrorInfo(error.reason)) from error
+
     async def tables(self, token: str) -> ReadableTables:
         """The tables that the holder of the token may read, without those of namespaces."""
-        request = tables_pb2.ListTablesRequest()
-        listed: tables_pb2.ListTablesResponse = await self.send(token, _TABLES["List"], request)
+        with self.sdk_calls(token) as calls:
+            listed = await table_admin.listing(calls, None)
         tables = [table for table in listed.tables if not table_name_fault(table.name)]
         with_tags = [table.name for table in tables if has_tags(table.table_id)]
         return ReadableTables([table.name for table in tables], with_tags, has_hidden_tables(listed))
 
     async def page(
-        self, token: str, table: str, prefix: bytes, rows: int, page_token: bytes, *, keys_only: bool = True
+        self, token: str, table: str, prefix: bytes, rows: int, page_token: bytes
     ) -> tuple[list[pb.KeyValue], bytes]:
-        """Up to `rows` rows, and the token of the next page; empty: there is none."""
+        """Up to `rows` rows without their values, and the token of the next page; empty: there is none."""
         entries: list[pb.KeyValue] = []
         loop = asyncio.get_running_loop()
         until_s = loop.time() + LIST_S
-        while True:
-            scan = kv_pb2.ScanRequest(
-                prefix=prefix, keys_only=keys_only, limit=rows - len(entries), page_token=page_token
-            )
-            request = kv_tables_pb2.ScanRequest(table=table, scan=scan)
-            answer: kv_pb2.ScanResponse = await self.send(token, _KV["Scan"], request)
-            _raise_unless_ok(answer.status)
-            entries += answer.entries
-            page_token = answer.next_page_token
-            if not page_token or len(entries) >= rows or loop.time() >= until_s:
-                return entries, page_token
+        with self.sdk_calls(token, table) as calls:
+            while True:
+                left = rows - len(entries)
+                scan = kv_pb2.ScanRequest(prefix=prefix, keys_only=True, limit=left, page_token=page_token)
+                reply = await AsyncPager(calls).ask(scan)
+                raise_unless_read(reply.status)
+                entries += reply.response.entries
+                page_token = reply.response.next_page_token
+                if not page_token or len(entries) >= rows or loop.time() >= until_s:
+                    return entries, page_token
 
     async def rows_between(
         self, token: str, table: str, start: bytes, end: bytes, rows: int
     ) -> tuple[list[pb.KeyValue], bool]:
         """Up to `rows` rows of a range within one tag, and whether more follow."""
-        step = txn_pb2.GetStep(key=start, range_end=end, limit=rows)
-        request = txn_pb2.CommitRequest(table=table, txn=txn_pb2.Txn(success=[txn_pb2.Step(get=step)]))
-        answer: txn_pb2.CommitResponse = await self.send(token, _TRANSACTIONS["Commit"], request)
-        _raise_unless_ok(answer.status)
+        step = txn_pb2.Step(get=txn_pb2.GetStep(key=start, range_end=end, limit=rows))
+        with self.sdk_calls(token, table) as calls:
+            answer = await commit(calls, txn_pb2.Txn(success=[step]), calls.attempts(None))
         return list(answer.results[0].rows), answer.results[0].more
 
     async def indexes(self, token: str, table: str) -> list[indexes_pb2.IndexStatus]:
         """In the order of their names."""
-        listed = await self.send(token, _INDEXES["List"], indexes_pb2.ListIndexesRequest(table=table))
-        return statuses_in(listed)
+        with self.sdk_calls(token, table) as calls:
+            statuses = await list_statuses(calls, calls.attempts(None))
+        return list(statuses.values())
 
     async def query(self, token: str, query: indexes_pb2.QueryRequest) -> kv_pb2.ScanResponse:
         """One page of an index."""
-        answer: kv_pb2.ScanResponse = await self.send(token, _QUERIES["Query"], query)
-        _raise_unless_ok(answer.status)
-        return answer
+        with self.sdk_calls(token, query.table) as calls:
+            reply = await send_query(calls, query, calls.attempts(None))
+            raise_unless_read(reply.status)
+        return reply.response
 
     async def queues(
         self, token: str, table: str, name: str = "", page_token: bytes = b"", count_max: int = 0
     ) -> ListQueuesResponse:
         request = ListQueuesRequest(table=table, queue=name, page_token=page_token, count_max=count_max)
-        answer: ListQueuesResponse = await self.send(token, _QUEUES["List"], request)
-        _raise_unless_ok(answer.status)
-        return answer
+        with self.sdk_calls(token, table) as calls:
+            return await read_queue_page(calls, request, calls.attempts(None))
 
-    async def get(self, token: str, table: str, key: bytes) -> pb.KeyValue | None:
-        request = kv_tables_pb2.GetRequest(table=table, get=pb.GetRequest(key=key))
+    async def get(self, token: str, table: str, key: bytes) -> Entry | None:
         async with self._value_slot():
-            answer: pb.GetResponse = await self.send(token, _KV["Get"], request)
-        if answer.status.code == pb.Status.NOT_FOUND:
-            return None
-        _raise_unless_ok(answer.status)
-        return answer.kv
+            with self.sdk_calls(token, table) as calls:
+                return await calls.get(get_request(key), None)
 
     async def put(self, token: str, table: str, key: bytes, value: bytes, ttl_ms: int, version: int) -> None:
         """Replace this version; 0: there is no such key yet. Raises VersionMismatch if there is another one."""
-        options = pb.WriteOptions(
-            ttl_ms=ttl_ms, if_version_equals=version or None, if_not_exists=not version, require_idempotency=True
-        )
-        put = pb.PutRequest(ctx=new_request_id(), key=key, value=value, options=options)
+        ttl = timedelta(milliseconds=ttl_ms) if ttl_ms else None  # the SDK takes a large number for a point in time
         async with self._value_slot():
-            await self._write(token, _KV["Put"], kv_tables_pb2.PutRequest(table=table, put=put))
+            with self.sdk_calls(token, table) as calls:
+                request = put_request(key, value, ttl, version, if_absent=False, own_id="", ids=calls.ids)
+                version_of(await calls.send(request, "", None))
 
     async def rewrite(self, token: str, table: str, key: bytes, value: bytes | None, version: int) -> None:
         """Like `put`, but keep the expiry time. Without a value, nothing changes."""
-        same = txn_pb2.Compare(key=key, target=txn_pb2.Compare.VERSION, version=version)
-        if value is None:
-            if not await self.commit(token, table, txn_pb2.Txn(compares=[same])):
-                raise VersionMismatch("the key has another version")
-            return
-        rewrite = txn_pb2.Step(rewrite=txn_pb2.PutStep(key=key, value=value))
+        steps = [] if value is None else [txn_pb2.Step(rewrite=txn_pb2.PutStep(key=key, value=value))]
         async with self._value_slot():
-            is_same = await self.commit(token, table, txn_pb2.Txn(compares=[same], success=[rewrite]))
-        if not is_same:
-            raise VersionMismatch("the key has another version")
+            await self._commit_at_version(token, table, key, version, steps)
 
     async def touch(self, token: str, table: str, key: bytes, ttl_ms: int, version: int) -> None:
         """Change only the TTL of this version. Raises VersionMismatch if there is another one."""
-        same = txn_pb2.Compare(key=key, target=txn_pb2.Compare.VERSION, version=version)
-        touch = txn_pb2.Step(touch=txn_pb2.TouchStep(key=key, ttl_ms=ttl_ms))
-        if not await self.commit(token, table, txn_pb2.Txn(compares=[same], success=[touch])):
-            raise VersionMismatch("the key has another version")
-
-    async def commit(self, token: str, table: str, txn: txn_pb2.Txn) -> bool:
-        """Whether the compares held."""
-        request = txn_pb2.CommitRequest(table=table, ctx=new_request_id(), txn=txn)
-        return bool((await self._write(token, _TRANSACTIONS["Commit"], request)).succeeded)
+        step = txn_pb2.Step(touch=txn_pb2.TouchStep(key=key, ttl_ms=ttl_ms))
+        await self._commit_at_version(token, table, key, version, [step])
 
     async def delete(self, token: str, table: str, key: bytes, version: int) -> None:
         """Raises VersionMismatch if there is another version, or none."""
-        options = pb.WriteOptions(if_version_equals=version, require_idempotency=True)
-        delete = pb.DeleteRequest(ctx=new_request_id(), key=key, options=options)
-        await self._write(token, _KV["Delete"], kv_tables_pb2.DeleteRequest(table=table, delete=delete))
+        with self.sdk_calls(token, table) as calls:
+            if await calls.delete(Delete(key, if_version=version), None) is None:
+                raise VersionMismatch("the key does not exist")
 
-    async def _write(self, token: str, method: Method, request: Any) -> Any:
-        answer = await self.send(token, method, request, is_write=True)
-        _raise_unless_ok(answer.status, is_write=True)
-        return answer
+    async def _commit_at_version(
+        self, token: str, table: str, key: bytes, version: int, steps: Sequence[txn_pb2.Step]
+    ) -> None:
+        same = txn_pb2.Compare(key=key, target=txn_pb2.Compare.VERSION, version=version)
+        with self.sdk_calls(token, table) as calls:
+            answer = await commit(calls, txn_pb2.Txn(compares=[same], success=steps), calls.attempts(None))
+        if not answer.succeeded:
+            raise VersionMismatch("the key has another version")
 
     async def send(self, token: str, method: Method, request: Any, *, is_write: bool = False) -> Any:
         """The answer of the first gateway that gives one."""
@@ -281,26 +287,30 @@ _DECIDED: Final = frozenset({pb.Status.OK, pb.Status.VERSION_MISMATCH, pb.Status
 """What a gateway answers to a repeated write only if that is true of all its attempts."""
 
 
-def new_request_id() -> pb.RequestContext:
-    return pb.RequestContext(request_id=uuid4().hex)
+class _Gateways(AsyncGateways):
+    """Replaces the SDK's connections, and opens none."""
+
+    def __init__(self, client: KeyClient, token: str) -> None:
+        super().__init__([""], None)
+        self._client = client
+        self._caller_token = token
+        self.backoff = _never_retry
+        self.has_sent_write = False
+        self.invalid_message = ""  # as the last response words it; the SDK would call a `page_token` a `token`
+
+    async def exchange(self, method: Method, message: Any, *_: Any, retry: RetryPolicy = READ, **__: Any) -> Any:
+        is_write = retry.changes or bool(retry.writes)
+        self.has_sent_write |= is_write
+        answer = await self._client.send(self._caller_token, method, message, is_write=is_write)
+        status = getattr(answer, "status", pb.Status())
+        self.invalid_message = status.message if status.code == pb.Status.INVALID_ARGUMENT else ""
+        return answer
 
 
-def as_service_error(error: FlottaError) -> ServiceError:
-    """The error for a status that the SDK has raised as `error`."""
-    if error.effect is Effect.UNKNOWN and not isinstance(error, UnavailableError):
-        return _in_doubt(str(error))
-    kinds = [kind for code, kind in _ERRORS.items() if isinstance(error, SDK_ERRORS.get(code, ()))]
-    return (kinds[-1] if kinds else Unavailable)(str(error), ErrorInfo(error.reason))
+async def _never_retry(attempts: Attempts) -> bool:
+    """A page reports an overload at once."""
+    return False
 
 
 def _in_doubt(reason: str) -> Timeout:
     return Timeout(_UNKNOWN + reason)
-
-
-def _raise_unless_ok(status: pb.Status, *, is_write: bool = False) -> None:
-    if status.code == pb.Status.OK:
-        return
-    kind = _ERRORS.get(status.code, Unavailable)
-    if is_write and kind is Timeout:
-        raise _in_doubt(status.message)
-    raise kind(status.message, ErrorInfo.of_message(status.info))

@@ -12,6 +12,7 @@ from flotta.transport.methods import Method
 from flotta_admin.callers import Callers
 from flotta_admin.cluster.answer_cache import AnswerCache
 from flotta_admin.cluster.counted_map import CountedMap
+from flotta_admin.cluster.key_client import KeyClient
 from flotta_admin.cluster.known_map import KnownMap
 from flotta_admin.console.app import make_console
 from flotta_admin.operations.seals import Seals
@@ -35,10 +36,11 @@ OK = Status(code=Status.OK)
 FORM = {"typed": "mail"}
 
 
-class FakeQueue:
+class FakeQueue(KeyClient):
     """The key client of a queue with 1,200 ready jobs. `before_commit` gets the number of each commit, from 1."""
 
     def __init__(self) -> None:
+        super().__init__(mock.Mock(), mock.Mock())
         self.keys = [QueueKeys("mail").ready(f"{number:032x}") for number in range(1_200)]
         self.now_ms = 0
         self.commits = 0
@@ -46,7 +48,7 @@ class FakeQueue:
         self.before_commit: Callable[[int], None] = lambda _: None
         self.options = pb.TableOptions()
 
-    async def send(self, _: str, method: Method, request: Any, *, is_write: bool) -> Any:
+    async def send(self, token: str, method: Method, request: Any, *, is_write: bool = False) -> Any:
         answers = {"List": self._list, "Scan": self._scan, "Batch": self._batch, "Commit": self._commit}
         answer = answers[method.path.rpartition("/")[2]]
         assert is_write == (answer == self._commit)

@@ -11,7 +11,14 @@ import pytest
 from flotta_admin.cluster import key_client
 from flotta_admin.cluster.key_client import KeyClient
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.errors import PermissionDenied, Timeout, Unauthenticated, Unavailable, VersionMismatch
+from flotta_cluster.errors import (
+    InvalidArgument,
+    PermissionDenied,
+    Timeout,
+    Unauthenticated,
+    Unavailable,
+    VersionMismatch,
+)
 from flotta_proto.flotta.gateways_pb2 import Gateway, GatewayList
 from flotta_proto.flotta.tables_pb2 import CreateWithOptionsRequest
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -124,3 +131,22 @@ async def test_pages_are_filled_up(site: Site) -> None:
     assert [row.key for row in rows] == [b"k0", b"k1", b"k2", b"k3", b"k4"]
     rows, token = await site.client.page("", "t", b"k", 5, token)
     assert ([row.key for row in rows], token) == ([b"k5", b"k6"], b"")
+
+
+async def test_refusal_keeps_the_names_of_the_gateways_fields(site: Site) -> None:
+    site.rows.script = [Status(code=Status.INVALID_ARGUMENT, message="page_token is corrupt")]
+    with pytest.raises(InvalidArgument, match=r"^page_token is corrupt$"):
+        await site.client.page("", "t", b"k", 5, b"")
+
+
+async def test_failed_read_reports_no_change_in_doubt(site: Site) -> None:
+    site.rows.script = [Status(code=Status.INTERNAL, message="broken")]
+    with pytest.raises(Timeout, match=r"^broken$"):
+        await site.client.get("", "t", b"k")
+
+
+async def test_writes_to_a_missing_key_conflict(site: Site) -> None:
+    with pytest.raises(VersionMismatch):
+        await site.client.put("", "t", b"k", b"v", 0, 7)
+    with pytest.raises(VersionMismatch):
+        await site.client.delete("", "t", b"k", 7)

@@ -58,6 +58,12 @@ async def refuse_mirror(calls: AsyncCalls, name: str, attempts: Attempts) -> Non
 async def _probe_shard(calls: AsyncCalls, name: str, attempts: Attempts) -> pb.ListQueuesResponse:
     """Ask a queue's shard for its time, and whether it is a mirror."""
     request = pb.ListQueuesRequest(table=calls.table, queue=name, count_max=1, time_only=True)
+    return await read_queue_page(calls, request, attempts)
+
+
+async def read_queue_page(
+    calls: AsyncCalls, request: pb.ListQueuesRequest, attempts: Attempts
+) -> pb.ListQueuesResponse:
     send = partial(calls.cluster.exchange, _LIST, request, attempts, table=calls.table)
     page: pb.ListQueuesResponse = await calls.retry_on_overload(send, attempts)
     raise_unless_read(page.status)

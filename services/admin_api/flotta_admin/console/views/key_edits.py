@@ -12,9 +12,9 @@ from dataclasses import asdict, dataclass, fields, replace
 from typing import Final, Self
 
 from fastapi import APIRouter
+from flotta.models import Entry
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge, ServiceError, VersionMismatch
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
-from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_runtime import library_errors
 from starlette.datastructures import UploadFile
 from starlette.exceptions import HTTPException
@@ -99,7 +99,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         notes: tuple[str, ...] = (),
         problem: str = "",
         status: int = 200,
-        stored: KeyValue | None = None,
+        stored: Entry | None = None,
     ) -> Response:
         """The form. `stored`: the version that another client saved in the meantime."""
         named = {"key": key} if key else {}
@@ -290,12 +290,12 @@ class _Stored:
     view: ShownValue
 
     @classmethod
-    def of(cls, row: KeyValue, written: str) -> Self:
+    def of(cls, row: Entry, written: str) -> Self:
         view = view_of(row.value, "" if written == FILE else written)
         return cls(exact_size(row.value), row.update_time_ms, row.expire_time_ms, view)
 
 
-def _form_of(row: KeyValue, written: str) -> tuple[Typed, tuple[str, ...]]:
+def _form_of(row: Entry, written: str) -> tuple[Typed, tuple[str, ...]]:
     """The form for a stored value as it is best edited, and why it is not edited as `written`."""
     life = forms.KEEP if row.expire_time_ms else forms.NEVER
     return _with_value(Typed(str(row.version), str(row.expire_time_ms), life=life), row.value, written)
@@ -325,7 +325,7 @@ def _with_value(typed: Typed, value: bytes, written: str) -> tuple[Typed, tuple[
     return replace(typed, written=written, carried="", value=shown), notes
 
 
-def _in_format(typed: Typed, upload: bytes | None, row: KeyValue | None, wanted: str) -> tuple[Typed, tuple[str, ...]]:
+def _in_format(typed: Typed, upload: bytes | None, row: Entry | None, wanted: str) -> tuple[Typed, tuple[str, ...]]:
     """The form in another format, with exactly the same bytes, and why that is not possible. `row`: what is stored."""
     stored = b"" if row is None else row.value
     value = _value_of(typed, upload, row)
@@ -352,7 +352,7 @@ def _typed_key(typed: Typed) -> bytes:
     return key
 
 
-def _value_of(typed: Typed, upload: bytes | None, row: KeyValue | None) -> bytes | None:
+def _value_of(typed: Typed, upload: bytes | None, row: Entry | None) -> bytes | None:
     """The new value; None: it stays as it is. `row`: what is stored now, if a text is edited."""
     if upload is not None:
         return upload
