@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from flotta_cluster.errors import ServiceError
 from flotta_runtime.clock import Clock
+from flotta_runtime.single_flight import SingleFlight
 
 T = TypeVar("T")
 
@@ -36,13 +37,14 @@ class AnswerCache:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._known: dict[str, _Answer] = {}
-        self._asked: dict[str, asyncio.Task[None]] = {}
+        self._asked: SingleFlight[str, None] = SingleFlight()
 
     async def get(self, question: str, ask: Callable[[], Awaitable[T]], kept_ms: int = KEPT_MS) -> T | str:
         """For a page: the newest answer, or why there is none. Outdated answers are dropped."""
         now_ms = self._clock.monotonic_ms()
         self._known = {name: entry for name, entry in self._known.items() if now_ms - entry.at_ms < OUTDATED_MS}
-        if self._is_due(question, kept_ms) and question not in self._asked and len(self._asked) >= QUESTIONS_MAX:
+        pending = self._asked.pending
+        if self._is_due(question, kept_ms) and question not in pending and len(pending) >= QUESTIONS_MAX:
             return "too many requests are pending; try again in a few seconds"
         answer = await self.latest(question, partial(_answer_or_reason, ask), kept_ms, FIRST_WAIT_S)
         return "no response yet" if answer is None else answer
@@ -56,22 +58,17 @@ class AnswerCache:
 
     async def refresh(self, question: str, ask: Callable[[], Awaitable[object]], wait_s: float) -> None:
         """Return when the question is answered, or after `wait_s`."""
-        task = self.start(question, ask)
-        await asyncio.wait([task], timeout=wait_s)
-        if task.done():
-            task.result()  # an unexpected error is this caller's, too
+        outcome = self.start(question, ask)
+        await asyncio.wait([outcome], timeout=wait_s)
+        if outcome.done():
+            outcome.result()  # an unexpected error is this caller's, too
 
-    def start(self, question: str, ask: Callable[[], Awaitable[object]]) -> asyncio.Task[None]:
-        """The task that asks this question now, or a new one."""
-        if question not in self._asked:
-            self._asked[question] = asyncio.create_task(self._ask(question, ask), name=question)
-        return self._asked[question]
+    def start(self, question: str, ask: Callable[[], Awaitable[object]]) -> asyncio.Future[None]:
+        """Ask this question, unless it is being asked."""
+        return self._asked.current(question, partial(self._ask, question, ask))
 
     async def close(self) -> None:
-        asked = list(self._asked.values())
-        for task in asked:
-            task.cancel()
-        await asyncio.gather(*asked, return_exceptions=True)
+        await self._asked.close()
 
     def _last(self, question: str) -> Any:
         known = self._known.get(question)
@@ -86,8 +83,6 @@ class AnswerCache:
             content = await ask()
         except ServiceError:
             content = self._last(question)
-        finally:
-            del self._asked[question]
         self._known[question] = _Answer(self._clock.monotonic_ms(), content)
 
 

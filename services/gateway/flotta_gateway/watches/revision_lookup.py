@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
 from copy import deepcopy
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_proto.flotta.storage_pb2 import SCAN, Operation, ScanPart
 from flotta_proto.kvdb.gateway_pb2 import STRONG
 from flotta_runtime.logging import get_logger
+from flotta_runtime.single_flight import SingleFlight, Spawn
 
 from flotta_gateway.core.scans import Residue, missing_residues
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
@@ -29,41 +29,27 @@ Revisions = dict[Residue, int]
 class RevisionLookup:
     """Looks up the current revision of each shard of a table. `spawn` runs a task of the gateway."""
 
-    def __init__(self, routing: Routing, spawn: Callable[[Coroutine[Any, Any, None]], object]) -> None:
+    def __init__(self, routing: Routing, spawn: Spawn) -> None:
         self._routing = routing
-        self._spawn = spawn
-        self._running: set[PinnedTable] = set()
-        self._next: dict[PinnedTable, asyncio.Future[Revisions | str]] = {}
+        self._lookups: SingleFlight[PinnedTable, Revisions | str] = SingleFlight(spawn)
 
     async def of(self, table: PinnedTable) -> Revisions:
         """The newest revision of each shard, which covers all writes that were acknowledged before this call. Raises
         Unavailable."""
-        answer = self._next.get(table)
-        if answer is None:
-            answer = self._next[table] = asyncio.get_running_loop().create_future()
-            if table not in self._running:
-                self._running.add(table)
-                self._spawn(self._serve(table))
-        result = await asyncio.shield(answer)
+        result = await asyncio.shield(self._lookups.next(table, partial(self._read_or_reason, table)))
         if isinstance(result, str):
             raise Unavailable(result)
         return result
 
-    async def _serve(self, table: PinnedTable) -> None:
-        """Ask until no caller waits (single-flight). A question that has begun is too old for those who come later."""
+    async def _read_or_reason(self, table: PinnedTable) -> Revisions | str:
+        """Failures are shared too, so that resuming watches do not flood a shard that has no leader."""
         try:
-            while (answer := self._next.pop(table, None)) is not None:
-                result: Revisions | str
-                try:
-                    result = await self._read(table)
-                except (ServiceError, RequestFailed) as error:
-                    result = str(error)
-                except Exception as error:  # without an answer, those who wait would do so for ever
-                    get_logger("gateway.watches").error("looking up revisions failed", table=table.name, exc_info=error)
-                    result = "this gateway failed to look up the table's current revisions: see its log"
-                answer.set_result(result)
-        finally:
-            self._running.discard(table)
+            return await self._read(table)
+        except (ServiceError, RequestFailed) as error:
+            return str(error)
+        except Exception as error:  # logged once, for all who wait
+            get_logger("gateway.watches").error("looking up revisions failed", table=table.name, exc_info=error)
+            return "this gateway failed to look up the table's current revisions: see its log"
 
     async def _read(self, table: PinnedTable) -> Revisions:
         routing = self._routing

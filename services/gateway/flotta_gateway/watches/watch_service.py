@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
@@ -15,6 +15,7 @@ from flotta_cluster.requests.request_limits import SNAPSHOT_IDLE_MS, VALUE_BYTES
 from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_proto.flotta.watch_pb2 import WatchRequest
 from flotta_runtime.security.credentials import PRESENTED
+from flotta_runtime.single_flight import Spawn
 
 from flotta_gateway.core.scans import Residue
 from flotta_gateway.dispatch.call import Presented
@@ -42,9 +43,7 @@ _STOPPING: Final = "this gateway is stopping: resume at another one, from your l
 class Watches:
     """All watches of this gateway. `spawn` runs a task of the gateway."""
 
-    def __init__(
-        self, routing: Routing, scanner: Scanner, watches_max: int, spawn: Callable[[Coroutine[Any, Any, None]], object]
-    ) -> None:
+    def __init__(self, routing: Routing, scanner: Scanner, watches_max: int, spawn: Spawn) -> None:
         self.routing = routing
         self.scanner = scanner
         self.clock = clock = routing.clock
