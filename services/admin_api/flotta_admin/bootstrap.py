@@ -15,6 +15,7 @@ certificate.
 from __future__ import annotations
 
 import argparse
+import asyncio
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -28,12 +29,11 @@ from flotta.errors import FlottaError, InvalidArgumentError, NotFoundError
 from flotta_runtime import path_checks
 from flotta_runtime.config.flag_actions import StoreOnce
 from flotta_runtime.config.texts import read_text, secret_in, trimmed
+from flotta_runtime.launch.bootstrap import Step, retrying, set_up
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.tls.tls_files import TlsFiles
-from tenacity import Retrying, retry_if_exception, stop_after_delay, wait_fixed
 
 CALL_TIMEOUT_MS = 10_000
-PAUSE_S = 0.1
 
 
 def bootstrap(
@@ -56,35 +56,39 @@ def bootstrap(
     A new cluster gets the first credentials that have one of the `tokens`. With `is_closed`, `anonymous` loses its
     permissions.
     """
-    retry = Retrying(
-        retry=retry_if_exception(may_succeed_later),
-        stop=stop_after_delay(timeout_s),
-        wait=wait_fixed(PAUSE_S),
-        reraise=True,
-    )
     list_of = partial(api.get, "admin")
-    named = {} if isinstance(nodes, int) else nodes
-    if existing := retry(list_of, "shards"):
-        known = {node["node_id"]: node["address"] for node in retry(list_of, "nodes")}
-        for line in differences(existing, known, named, shards, replication_factor):
-            say(f"{line}: not changed")
-        retry(led_shards, list_of)
-        say(f"the cluster already has its {len(existing)} shards: each has a leader")
-        return
-    for node_id, address in named.items():
-        retry(api.post, "admin", "nodes", body={"node_id": node_id, "address": address, "zone": zone})
-        say(f"{node_id} registered at {address}")
-    retry(check_nodes, list_of, nodes)
     post = partial(api.post, "admin")
-    for name, token in (tokens or {}).items():
-        retry(post, "credentials", body={"name": name, "token_sha256": digest_of(token)})
-        retry(grant_first, post, name)
-    if is_closed:
-        retry(revoke_anonymous, post)
-    sizes = {"num_shards": shards, "replication_factor": replication_factor}
-    retry(api.post, "admin", "config", "shard-init", body=sizes)
-    retry(led_shards, list_of)
-    say(f"{shards} shards with {replication_factor} replicas were created: each has a leader")
+    named = {} if isinstance(nodes, int) else nodes
+    summary = f"{shards} shards with {replication_factor} replicas were created"
+
+    def has_shards() -> bool:
+        nonlocal summary
+        if existing := list_of("shards"):
+            known = {node["node_id"]: node["address"] for node in list_of("nodes")}
+            for line in differences(existing, known, named, shards, replication_factor):
+                say(f"{line}: not changed")
+            summary = f"the cluster already has its {len(existing)} shards"
+        return bool(existing)
+
+    def first_steps() -> Iterator[Step]:
+        for node_id, address in named.items():
+            yield _step(post, "nodes", body={"node_id": node_id, "address": address, "zone": zone})
+            say(f"{node_id} registered at {address}")
+        yield _step(check_nodes, list_of, nodes)
+        for name, token in (tokens or {}).items():
+            yield _step(post, "credentials", body={"name": name, "token_sha256": digest_of(token)})
+            yield _step(grant_first, post, name)
+        if is_closed:
+            yield _step(revoke_anonymous, post)
+        yield _step(post, "config", "shard-init", body={"num_shards": shards, "replication_factor": replication_factor})
+
+    retry = retrying(may_succeed_later, timeout_s)
+    asyncio.run(set_up(retry, _step(has_shards), first_steps(), _step(led_shards, list_of)))
+    say(f"{summary}: each has a leader")
+
+
+def _step(call: Callable[..., object], *arguments: object, **options: object) -> Step:
+    return partial(asyncio.to_thread, call, *arguments, **options)
 
 
 def differences(
