@@ -122,7 +122,7 @@ def test_mirror_keeps_each_extraction_and_option(sites, monkeypatch):
         create(source, "first")
     create(source, "second")
     index = {"name": "strict", "fields": [{"path": "n", "type": "DECIMAL"}], "strict": True}
-    source.order(IndexesStub, "CreateExtended", pb.CreateIndexRequest(table=USERS, index=index))
+    source.order(IndexesStub, "Create", pb.CreateIndexRequest(table=USERS, index=index))
     mirror.until(lambda: ready(mirror) == ["first", "second", "strict"], USERS)
     assert mirror.table(USERS).index_specs == source.table(USERS).index_specs
     assert [spec.extraction for spec in mirror.table(USERS).index_specs] == [0, 2, 2]
@@ -138,7 +138,7 @@ def test_mirror_follows_an_index_that_is_declared_again(sites):
 
     def declare(**choice):
         index = {"name": "n", "fields": [{"path": "n", "type": "INT"}], **choice}
-        source.order(IndexesStub, "CreateExtended", pb.CreateIndexRequest(table=USERS, index=index, index_id=ids[0]))
+        source.order(IndexesStub, "Create", pb.CreateIndexRequest(table=USERS, index=index, index_id=ids[0]))
         mirror.until(lambda: mirror.table(USERS).index_specs == source.table(USERS).index_specs, USERS)
         return mirror.table(USERS).indexes[0]
 

@@ -67,10 +67,10 @@ def request_of(node, query, txn=None, table="default", *others, **fields):
 
 
 def send(node, request, **options):
-    return node.cluster.call(CrossShardStub, "CommitQueried", request, **options)
+    return node.cluster.call(CrossShardStub, "Commit", request, **options)
 
 
-def begin(node, request, method="CommitQueried"):
+def begin(node, request, method="Commit"):
     return node.cluster.begin(getattr(CrossShardStub(node.cluster.channel()), method)(request, timeout=20))
 
 
@@ -351,10 +351,10 @@ def test_a_query_needs_read_on_its_table_even_if_that_decides(node):
     users.create("app")
     users.grant("app", access_pb2.WRITE, table="default")
     users.grant("anonymous", access_pb2.NONE, scope=access_pb2.ALL_TABLES)
-    status = users.call("app", CrossShardStub, "CommitQueried", request).status
+    status = users.call("app", CrossShardStub, "Commit", request).status
     assert (status.code, status.message) == (Status.PERMISSION_DENIED, "credential app lacks read on table rooms")
     users.grant("app", access_pb2.READ, table="rooms")
-    assert users.call("app", CrossShardStub, "CommitQueried", request).succeeded
+    assert users.call("app", CrossShardStub, "Commit", request).succeeded
 
 
 def test_a_mirror_refuses_and_a_moved_table_records_no_request_id(node):
