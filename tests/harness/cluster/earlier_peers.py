@@ -39,7 +39,8 @@ async def earlier_peer(
     server = grpc.aio.server()
     health_pb2_grpc.add_HealthServicer_to_server(_Health(release), server)
     if used_level is not None:
-        roster_pb2_grpc.add_RosterServicer_to_server(_Roster(used_level), server)
+        roster = _Roster(used_level)  # type: ignore[abstract]
+        roster_pb2_grpc.add_RosterServicer_to_server(roster, server)
     port = server.add_insecure_port(address) if tls is None else server.add_secure_port(address, tls)
     await server.start()
     try:
