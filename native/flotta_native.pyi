@@ -86,7 +86,6 @@ __all__ = [
     "key_hashes",
     "pack_round",
     "read_rows",
-    "simple_txn_keys",
     "snappy_pack",
     "snappy_unpack",
 ]
@@ -223,6 +222,9 @@ class RequestRules:
     @staticmethod
     def check_txn(txn: bytes, value_bytes_max: int, is_part: bool) -> tuple[bytes, bool, bool, bool, bool]:
         """Returns its first key, and whether it writes, makes rows, has extended puts, and restores rows."""
+    @staticmethod
+    def is_simple_txn(txn: bytes) -> bool:
+        """Whether a lane may take it: it is valid and writes, has no range, and returns and restores no row."""
     @staticmethod
     def check_key(key: bytes) -> None: ...
     @staticmethod
@@ -805,10 +807,6 @@ class DirectReads:
     def take_counts(self) -> tuple[dict[int, int], int, int]:
         """Counts since the last call: frames by the number of reads taken from them, replies with OK, and replies with
         NOT_FOUND."""
-
-def simple_txn_keys(txn: bytes) -> list[bytes] | None:
-    """The stored keys of a serialised `flotta.txn.v1.Txn`, each once. None unless it is *simple*: at most 1,024
-    compares of single keys, and puts, adds and deletes of distinct keys that return no rows, in at most 1 MiB."""
 
 class LogCorruption(Exception):
     """The log is corrupt before its end. The text names file and offset. A torn last frame is not corruption."""

@@ -3,6 +3,7 @@
 //! The Raft host answers puts early, by what `effects` finds in the entries before them. So `effects` must miss no
 //! request id and no lock that applying an entry would record.
 
+use flotta_native::fast_path::txn_checks::simple_part;
 use flotta_native::kv::changes::{encode, Record, Wanted};
 use flotta_native::kv::commit_messages::{Decide, Part};
 use flotta_native::kv::effects::{is_commit_step, keeps_shard_state, note_locks};
@@ -28,7 +29,8 @@ pub fn check(entry: &[u8]) {
         assert!(is_known && !is_step && is_noted(write.key, write.request_id) && stamp_ms == write.stamp_ms);
         check_change(entry, &write);
     } else if let Some(part) = prepare.and_then(Part::of_prepare) {
-        assert!(is_step && part.txn.keys.iter().all(|key| locks.contains(&Some(key.to_vec()))));
+        let keys = simple_part(part.txn, usize::MAX).map_or(Vec::new(), |txn| txn.keys);
+        assert!(is_step && keys.iter().all(|key| locks.contains(&Some(key.to_vec()))));
     } else if let Some(decide) = args_of("kv.decide@1").and_then(Decide::read) {
         assert!(is_step && is_noted(decide.key, decide.request_id));
     } else if let Some(round) = args_of("kv.calls@1").filter(|_| is_known) {

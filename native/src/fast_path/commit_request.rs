@@ -7,9 +7,9 @@ use super::commit_queries::add_queries;
 use super::context::Context;
 use super::request::{read_named, Limits};
 use super::routes::{Route, Table};
+use super::txn_checks::simple_part;
 use crate::kv::entry::blake2b;
 use crate::kv::index_compares::QUERIES_MAX;
-use crate::kv::txn::SimpleTxn;
 use crate::limits::{FINGERPRINT_BYTES, TXN_SHARDS_MAX};
 use crate::messages::{
     CrossShardRequestBuilder, CrossShardRequestTable, CrossShardRequestTableBuilder,
@@ -27,7 +27,7 @@ const TABLES_MAX: usize = 4;
 #[derive(Default)]
 pub struct CommitRequest<'a> {
     pub context: Context<'a>,
-    /// The name and the encoded `SimpleTxn` of each table.
+    /// The name and the encoded transaction of each table.
     pub tables: Vec<(&'a str, &'a [u8])>,
     /// A request with queries has one table.
     pub queries: Vec<IndexRead<'a>>,
@@ -72,9 +72,7 @@ impl<'a> CommitRequest<'a> {
         if is_repeated || self.tables.len() >= TABLES_MAX {
             return None;
         }
-        if SimpleTxn::read(txn)?.longest_value() > limits.value_bytes_max {
-            return None;
-        }
+        simple_part(txn, limits.value_bytes_max)?;
         self.tables.push((name, txn));
         Some(())
     }

@@ -5,12 +5,12 @@ use super::lane::{fits_indexes, Lane};
 use super::options::WriteOptions;
 use super::put_txns::PutTxn;
 use super::request::check_key;
-use super::txn_checks::{check_txn, CheckedTxn};
+use super::txn_checks::{check_txn, simple_part, CheckedTxn};
 use crate::kv::commit_messages::{read_finish, Decide, Part};
 use crate::kv::entry::{Write, FORMAT};
 use crate::kv::ids::attempt_ms;
 use crate::kv::index::CurrentEncoder;
-use crate::kv::txn::{has_extended_puts, txn_entry, SimpleTxn};
+use crate::kv::txn::{has_extended_puts, txn_entry};
 use crate::proto::{bytes_in, bytes_of, put_bytes, put_number, Fields, Value};
 use crate::schema::{kind, operation, operation_frame, part_request};
 use std::sync::Arc;
@@ -110,20 +110,16 @@ impl<'a> Put<'a> {
         if !lane.reserved_keys.is_empty() && (self.ticket != 0 || !is_free(&self.key)) {
             return false;
         }
-        let txn_fits = |txn: SimpleTxn<'_>| {
-            let knows_steps = lane.takes_extended_puts || !txn.has_extended_puts();
-            let has_free_keys = lane.reserved_keys.is_empty() || txn.keys.iter().all(is_free);
-            lane.takes_txns && knows_steps && has_free_keys && txn.longest_value() <= lane.value_bytes_max
+        let txn_fits = |txn: CheckedTxn<'_>| {
+            let knows_steps = lane.takes_extended_puts || !txn.has_extended_puts;
+            lane.takes_txns && knows_steps && txn.is_simple() && txn.keys.iter().all(is_free)
         };
-        // The replies to a lane's writes share one frame, so none may have rows.
-        let commit_fits = |txn: CheckedTxn<'_>| {
-            let knows_steps = !txn.restores && (lane.takes_extended_puts || !txn.has_extended_puts);
-            let has_free_keys = txn.ranges == 0 && txn.keys.iter().all(is_free);
-            lane.takes_txns && knows_steps && has_free_keys && txn.writes && !txn.returns_rows
+        let part_fits = |part: Part<'_>| {
+            let is_for_lane = lane.takes_parts && part.group == lane.group;
+            is_for_lane && simple_part(part.txn, lane.value_bytes_max).is_some_and(txn_fits)
         };
-        let part_fits = |part: Part<'_>| lane.takes_parts && part.group == lane.group && txn_fits(part.txn);
         match self.kind {
-            kind::TXN => check_txn(self.value, lane.value_bytes_max).is_ok_and(commit_fits),
+            kind::TXN => check_txn(self.value, lane.value_bytes_max).is_ok_and(txn_fits),
             kind::PREPARE => Part::of_prepare(self.value).is_some_and(part_fits),
             kind::DECIDE => Decide::read(self.value)
                 .is_some_and(|decide| decide.queries.is_empty() && part_fits(decide.part)),

@@ -175,7 +175,7 @@ impl<T> Router<T> {
                 delivery: None,
             });
         }
-        let transfer_us = (bytes as u64 >> 16) * 64_000; // as in Python: about 1 s for each MiB
+        let transfer_us = (bytes as u64 >> 16) * 64_000; // about 1 s for each MiB
         let is_retryable = requests.first()?.is_retryable();
         let attempt_us = if is_retryable { self.bounds.attempt_us + transfer_us } else { u64::MAX };
         if !are_admitted(&mut self.rates, &charges, &requests, now_us) {

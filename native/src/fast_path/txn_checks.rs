@@ -2,7 +2,10 @@
 
 use super::fields::{canonical, read_canonical, Field};
 use super::refusal::{Checked, Refusal, Rule, ENCODING};
-use crate::limits::{DIGEST_BYTES, KEY_BYTES_MAX, NUMBER_BYTES_MAX, RANGES_MAX, STEPS_MAX, TTL_MS_MAX};
+use crate::limits::{
+    DIGEST_BYTES, KEY_BYTES_MAX, NUMBER_BYTES_MAX, RANGES_MAX, SIMPLE_TXN_BYTES_MAX, SIMPLE_TXN_ITEMS_MAX,
+    STEPS_MAX, TTL_MS_MAX,
+};
 use crate::proto::{bytes_in, Fields};
 use crate::schema::{
     add_step, compare, delete_step, get_step, put_plain, put_step, put_unless, relation, restore_step, step,
@@ -44,6 +47,12 @@ pub fn check_txn(message: &[u8], value_bytes_max: usize) -> Checked<CheckedTxn<'
 /// Like `check_txn`, for one table's or one shard's part of a transaction across shards.
 pub fn check_part(message: &[u8], value_bytes_max: usize) -> Checked<CheckedTxn<'_>> {
     check(message, value_bytes_max, true)
+}
+
+/// A valid part that the router and the lanes take.
+pub fn simple_part(message: &[u8], value_bytes_max: usize) -> Option<CheckedTxn<'_>> {
+    let part = (message.len() <= SIMPLE_TXN_BYTES_MAX).then(|| check_part(message, value_bytes_max))?.ok()?;
+    (part.is_simple() && part.keys.len() <= SIMPLE_TXN_ITEMS_MAX).then_some(part)
 }
 
 fn check(message: &[u8], value_bytes_max: usize, is_part: bool) -> Checked<CheckedTxn<'_>> {
@@ -91,6 +100,11 @@ fn within(list: &'static str, place: usize) -> impl Fn(Refusal) -> Refusal {
 }
 
 impl<'a> CheckedTxn<'a> {
+    /// Whether a lane may take it. The replies to a lane's writes share one frame, so none may have rows.
+    pub fn is_simple(&self) -> bool {
+        self.writes && self.ranges == 0 && !self.returns_rows && !self.restores
+    }
+
     fn add(&mut self, item: &Item<'a>) {
         self.keys.push(item.key);
         self.ranges += usize::from(item.is_range);

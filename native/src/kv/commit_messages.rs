@@ -1,11 +1,9 @@
 //! Selects the prepares, decides and finishes that need no Python. Any other is `None`.
 //!
-//! Invariant: a message is accepted only if protobuf would serialise it to the same bytes. So its parts can be copied
-//! into rows and compared as bytes, with the result that Python gets by parsing them.
+//! Invariant: a message is accepted only in protobuf's own encoding, because the log gets its bytes unchanged.
 
 use super::ids::attempt_ms;
 use super::index_compares::{self, QUERIES_MAX};
-use super::txn::SimpleTxn;
 use crate::limits::{ATTEMPT_ID_BYTES, FINGERPRINT_BYTES, KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX};
 use crate::messages::{self, Attempt, Finish, IndexCompare, Prepare, Vote};
 
@@ -18,7 +16,8 @@ pub struct Part<'a> {
     /// The Raft group that has to log it.
     pub group: u64,
     pub epoch: u64,
-    pub txn: SimpleTxn<'a>,
+    /// Not checked yet.
+    pub txn: &'a [u8],
 }
 
 impl<'a> Part<'a> {
@@ -29,10 +28,9 @@ impl<'a> Part<'a> {
 
     fn new(attempt: Attempt<'a>, group: u64, epoch: u64, txn: &'a [u8]) -> Option<Self> {
         let attempt_id = attempt.id();
-        if attempt_id.len() != ATTEMPT_ID_BYTES || attempt.fence() > FENCE_MAX {
+        if attempt_id.len() != ATTEMPT_ID_BYTES || attempt.fence() > FENCE_MAX || txn.is_empty() {
             return None;
         }
-        let txn = SimpleTxn::read(txn)?;
         Some(Part { attempt, attempt_id, group, epoch, txn })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! - Log entries: `apply` is the applier. `entry` has the format of entries, `stored` those of rows, and `ids` the times
 //!   in request ids. `effects` computes what an entry may change.
-//! - Requests that are proposed without Python: `txn` checks transactions, and `commit_messages` the steps of a
+//! - Requests that are proposed without Python: `txn` encodes transactions, and `commit_messages` reads the steps of a
 //!   two-phase commit.
 //! - Scans: `scan` makes the messages of clients, and `armada` those of Armada's clients. `block_counts` remembers
 //!   the numbers of keys in ranges.

@@ -64,6 +64,11 @@ impl RequestRules {
     }
 
     #[staticmethod]
+    fn is_simple_txn(txn: &[u8]) -> bool {
+        txn_checks::check_txn(txn, usize::MAX).is_ok_and(|txn| txn.is_simple())
+    }
+
+    #[staticmethod]
     fn check_key(key: &[u8]) -> PyResult<()> {
         Ok(request::check_key(key)?)
     }

@@ -37,7 +37,6 @@ mod snappy;
 mod tls;
 mod values;
 mod watchdog;
-mod writes;
 
 use crate::peer::Peer;
 use crate::raft::catch_up::FollowerStatus;
@@ -152,7 +151,6 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<Peer>()?;
     module.add_class::<applier::Applier>()?;
     module.add_class::<applier::AppliedRun>()?;
-    module.add_function(wrap_pyfunction!(writes::simple_txn_keys, module)?)?;
     module.add_class::<tls::ServerTls>()?;
     module.add_class::<tls::ClientTls>()?;
     module.add_class::<rpc_values::RpcStats>()?;

@@ -9,7 +9,7 @@ from flotta import AsyncClient, LeaseLostError, OutcomeUnknownError, PayloadTooL
 from flotta._async.commits import shared_commits
 from flotta._async.primitives import spawn
 from flotta_cluster.queue_rows import QueueKeys
-from flotta_native import simple_txn_keys
+from flotta_native import RequestRules
 
 from tests.harness.cluster.dev_process import dev
 
@@ -67,7 +67,7 @@ async def test_concurrent_puts_and_acks_share_simple_transactions(queue, sent):
     assert [(job.id, job.value) for job in jobs] == list(zip(job_ids, bodies, strict=True))
     await asyncio.gather(*(job.ack() for job in jobs))
     assert [len(txn.compares) for txn in sent[2:]] == [1, 20]
-    assert all(simple_txn_keys(txn.SerializeToString()) for txn in sent)
+    assert all(RequestRules.is_simple_txn(txn.SerializeToString()) for txn in sent)
     stats = await queue.stats()
     assert stats.ready + stats.running == 0
 

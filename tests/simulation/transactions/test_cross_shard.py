@@ -3,6 +3,7 @@
 import pytest
 from flotta_cluster.hashing import shard_index
 from flotta_cluster.requests.request_kinds import KINDS, AtLock
+from flotta_cluster.requests.request_limits import SIMPLE_TXN_ITEMS_MAX
 from flotta_consensus.api import Unknown
 from flotta_proto.flotta import operator_pb2, tables_pb2, txn_pb2
 from flotta_proto.flotta import storage_pb2 as pb
@@ -230,7 +231,8 @@ def test_a_gateway_in_doubt_leaves_the_parts_to_the_home(node, monkeypatch):
 
     done, home_key, key = PartRequests._done, new_key(0), new_key()
     monkeypatch.setattr(PartRequests, "_done", lose_verdicts)
-    request = CrossShardRequest(tables=[{"txn": puts(home_key, home_key, key)}])  # not simple, so no lane takes it
+    too_many = [home_key] * (SIMPLE_TXN_ITEMS_MAX + 1)  # so no lane takes it
+    request = CrossShardRequest(tables=[{"txn": puts(*too_many, key)}])
     assert node.cluster.call(CrossShardStub, "Commit", request, timeout=0.4).status.code == Status.TIMEOUT
     node.cluster.wait(1_300)
     assert (node.ask(pb.GET, 0, key=home_key).value, node.ask(pb.GET, key=key).value) == (b"2", b"2")

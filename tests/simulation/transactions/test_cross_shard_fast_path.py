@@ -3,6 +3,7 @@
 from unittest.mock import patch
 
 import pytest
+from flotta_cluster.requests.request_limits import SIMPLE_TXN_ITEMS_MAX
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta import storage_pb2 as pb
@@ -110,7 +111,8 @@ def test_a_lost_decide_neither_conflicts_with_its_retry_nor_leaves_locks(node, m
 def test_an_abort_does_not_overtake_a_prepare_that_waits_for_python(node, monkeypatch):
     take, queued, key = PartRequests.take, [], new_key()
     monkeypatch.setattr(PartRequests, "take", lambda *arguments: queued.append(arguments))
-    request = request_of(node, default=puts(new_key(0), key, key))  # not simple, so no lane takes the prepare
+    too_many = [key] * (SIMPLE_TXN_ITEMS_MAX + 1)  # so no lane takes the prepare
+    request = request_of(node, default=puts(new_key(0), *too_many))
     committing = node.cluster.begin(CrossShardStub(node.cluster.channel()).Commit(request, timeout=5))
     node.cluster.wait(50)
     committing.cancel()

@@ -16,6 +16,6 @@ WRITE_PAUSE_MS_MAX: Final = 1_000  # for a strict snapshot
 SCAN_ROWS_MAX: Final = 1 << 16  # in one request to a shard
 POSITION_BYTES_MAX: Final = 2_048  # of a bound in a secondary index
 
-# Servers handle a transaction within these limits in native code, and a larger one in Python.
+# The router and the lanes take a part of a transaction across shards within these limits. Shared commits keep to them.
 SIMPLE_TXN_ITEMS_MAX: Final = 1_024  # compares and steps
 SIMPLE_TXN_BYTES_MAX: Final = 1 << 20

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, Protocol
 
 from flotta_cluster.requests.request_kinds import KEYS, KINDS, SCANS
 from flotta_consensus.api import AnsweredByHost, Committed, Outcome, Unknown
-from flotta_native import FastPathLanes, simple_txn_keys
+from flotta_native import FastPathLanes, RequestRules
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
 from flotta_proto.flotta.storage_pb2 import (
     DECIDE,
@@ -193,7 +193,7 @@ class RequestHandler:
         for request in {
             operation.shard_id: operation for operation in requests if operation.kind in _OPEN_LANES
         }.values():
-            if request.kind != TXN or simple_txn_keys(request.value) is not None:
+            if request.kind != TXN or RequestRules.is_simple_txn(request.value):
                 self._open_if_admitted(lanes, request, stamps, has_key=True)
 
     def _renew_lanes(self) -> None:

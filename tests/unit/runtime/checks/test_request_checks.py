@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -11,12 +12,13 @@ from flotta_cluster.error_info import NO_INFO, ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.request_limits import TTL_MS_MAX
+from flotta_native import RequestRules
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, READ_TXN, TXN, Operation
 from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, Txn
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_runtime.checks.refusals import SENTENCES
-from flotta_runtime.checks.requests import check_part, check_scan_options, check_txn, node_request_of
+from flotta_runtime.checks.requests import check_part, check_scan_options, check_txn, known_bytes, node_request_of
 
 LIMITS = RequestLimits(value_bytes_max=10)
 REQUESTS = {GET: gw.GetRequest, PUT: gw.PutRequest, DELETE: gw.DeleteRequest}
@@ -194,3 +196,42 @@ def test_valid_transaction_that_cannot_span_shards(fields: dict[str, Any], messa
     with pytest.raises(InvalidArgument) as caught:
         check_part(Txn(**fields), LIMITS)
     assert caught.value.message == f"{message} {ACROSS}"
+
+
+INCREMENT_WITH_TTL: dict[str, Any] = {
+    "compares": [{"key": b"k"}],
+    "success": [{"add": {"key": b"k", "number": 1}}],
+    "failure": [{"add": {"key": b"k", "number": 1}}, {"touch": {"key": b"k", "ttl_ms": 9}}],
+}
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_simple"),
+    [
+        (INCREMENT_WITH_TTL, True),
+        ({"success": [PUT_K] * 2_000}, True),
+        ({"compares": [{"key": b"k"}]}, False),
+        ({"compares": [{"range_end": b""}], "success": [PUT_K]}, False),
+        ({"success": [PUT_K], "failure": [{"get": {"key": b"k"}}]}, False),
+        ({"success": [{"put": {"key": b"k", "previous": True}}]}, False),
+        ({"success": [{"delete": {"key": b"k", "previous": True}}]}, False),
+        ({"success": [{"restore": {"key": b"k", "create_time_ms": 1}}]}, False),
+        ({"success": [{"put": {"value": b"no key"}}]}, False),
+    ],
+)
+def test_transactions_that_a_lane_takes(fields: dict[str, Any], is_simple: bool) -> None:
+    assert RequestRules.is_simple_txn(Txn(**fields).SerializeToString()) == is_simple
+
+
+def test_a_lane_takes_only_the_encoding_of_protobuf() -> None:
+    """Otherwise a retry that Python proposes would have another fingerprint."""
+    rng = Random(1)
+    taken = 0
+    for _ in range(20_000):
+        data = bytearray(Txn(**INCREMENT_WITH_TTL).SerializeToString())
+        at = rng.randrange(len(data))
+        data[at : at + rng.randrange(3)] = rng.choices((0, 1, 2, 3, 4, 8, 10, 16, 18, 26, 34, 128), k=rng.randrange(3))
+        if RequestRules.is_simple_txn(bytes(data)):
+            taken += 1
+            assert known_bytes(Txn.FromString(bytes(data))) == data
+    assert taken > 1_000

@@ -9,7 +9,7 @@ import pytest
 from flotta_cluster.hashing import shard_index
 from flotta_consensus.api import AnswerPlan, Members, StateCorrupt
 from flotta_proto.flotta import storage_pb2 as pb
-from flotta_proto.flotta.txn_pb2 import AddStep, PutStep, Step, TouchStep, Txn
+from flotta_proto.flotta.txn_pb2 import AddStep, PutStep, Step, Txn
 from flotta_proto.kvdb import gateway_pb2
 from flotta_proto.kvdb.coordinator_pb2 import IndexField
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -208,7 +208,7 @@ def test_a_simple_transaction_opens_the_lane_if_its_shard_admits_it() -> None:
         return lanes.open.pop("shard-0", None) is not None
 
     assert opens(simple) and opens(Step(add=AddStep(key=b"k", number=1)))
-    assert not opens(simple, epoch=2) and not opens(Step(touch=TouchStep(key=b"k")))
+    assert not opens(simple, epoch=2) and not opens(Step(delete={"key": b"k", "previous": True}))
     setup.handler.no_puts = "the disk is full"
     assert not opens(simple)
 
