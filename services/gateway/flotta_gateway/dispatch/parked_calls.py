@@ -21,13 +21,14 @@ from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.retry import Failure, Fate, failure_of_error
 from flotta_cluster.shard_map import ShardMap
 from flotta_proto.flotta.storage_pb2 import Reply
+from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_gateway.core.routing import shards_without_quorum
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.reply_memory import RETRY_AFTER_MS, ReplyMemory
 
 PROBES_MAX: Final = 32
-_ANSWERS: Final = (KvCode.OK, KvCode.NOT_FOUND)
+_ANSWERS: Final = (Status.OK, Status.NOT_FOUND)
 
 
 class ParkedCalls:
