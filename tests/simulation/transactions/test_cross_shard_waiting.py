@@ -111,8 +111,8 @@ def test_conflict_that_cannot_be_recorded_leaves_no_doubt(node, monkeypatch):
     propose = groups.propose_many_with
     monkeypatch.setattr(groups, "propose_many_with", time_out_at_home)
     txn = Txn(compares=[*reads(home).compares, *reads(stale).compares], success=puts(home).success)
-    call = begin(node, txn, timeout=1)
-    node.cluster.wait(1_100)
+    call = begin(node, txn, timeout=None)  # this fixture's gateway checks deadlines too rarely to answer before one
+    node.cluster.wait(5_500)
     assert call.result().status.code == Status.UNAVAILABLE
 
 
