@@ -39,7 +39,7 @@ class Gateway:
         self.router = FastPathRouter(value_bytes_max=1_000, items_max=5)
         self.cluster = Cluster(router=self.router, tables=("films", "books"))
         self.credentials = self.cluster.dispatcher.permissions.credentials
-        door = self.cluster.door(batch_items_max=5)
+        door = self.cluster.door(batch_items_max=5, value_bytes_max=1_000)
         self._handlers = ((TransactionHandlers(door), 0), (TableKvHandlers(door), 4))  # each with its method
         self.router.serve([handlers.paths[method] for handlers, method in self._handlers])
         for link, address in enumerate(NODES):

@@ -357,7 +357,7 @@ def test_an_empty_token_is_refused() -> None:
 
 
 async def test_large_request_needs_no_window_update() -> None:
-    server, connection = Running("native").server, raw_http2.Connection()
+    server, connection = Running().server, raw_http2.Connection()
     reader, writer = await asyncio.open_connection("127.0.0.1", await server.start())
     try:
         writer.write(raw_http2.PREFACE + raw_http2.frame(raw_http2.SETTINGS, 0, 0, b""))
