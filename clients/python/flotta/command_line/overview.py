@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import partial
 
 from flotta_cluster.health.cluster_tolerance import cluster_tolerance
 from flotta_cluster.health.gathering import OTHERS_MAX, gather_answers
@@ -16,6 +15,7 @@ from flotta_cluster.health.map_survey import in_order, quorum_of, survey
 from flotta_cluster.health.mirror_reports import mirrors_on_map, report_of_json, with_mirrors
 from flotta_cluster.health.overview import Overview, shard_row
 from flotta_cluster.health.process_findings import AddressAdvice, check_summary, newest_map
+from flotta_cluster.health.processes import TOO_OLD, CoordinatorAnswer, GatewayAnswer, Health, Peer
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_runtime.security.loopback import is_among
 from flotta_runtime.security.silent_processes import of_silent_processes
@@ -28,7 +28,7 @@ from flotta.command_line.certificates import own_certificate_findings
 from flotta.command_line.config import EndpointError
 from flotta.command_line.endpoints import NO_GUESSES, NO_SECRETS, CoordinatorSecrets, Endpoints, Guesses
 from flotta.command_line.process_health import ask_coordinator, ask_gateway
-from flotta.errors import FlottaError
+from flotta.errors import FlottaError, UpgradeRequiredError
 
 ADVICE = AddressAdvice("correct --coordinators, or its source", "name them with --coordinators")
 
@@ -47,13 +47,29 @@ async def gather(
     coordinators. Probe the ports of silent processes, too. `timeout_ms` limits each request, and a
     process may get several, one after the other.
     `is_on_machine`: this is a machine of the cluster, so it must reach all gateways, as it must the named ones.
-    Raises PermissionDeniedError if the coordinators do not accept the `secrets`."""
+    Raises PermissionDeniedError if the coordinators do not accept the `secrets`, and UpgradeRequiredError if a process
+    is too old and no supported coordinator answers."""
     cluster_guard.check([*gateways, *coordinators])
     loaded = tls_of(tls)
     timeout_s = timeout_ms / 1000
-    check_health = partial(ask_gateway, timeout_s=timeout_s, tls=loaded)
+    too_old: list[UpgradeRequiredError] = []  # one such process must not hide the state of the others
+
+    async def check_health(address: str) -> GatewayAnswer:
+        try:
+            return await ask_gateway(address, timeout_s=timeout_s, tls=loaded)
+        except UpgradeRequiredError as error:
+            too_old.append(error)
+            return GatewayAnswer(Peer(address, TOO_OLD), Health(TOO_OLD))
+
+    async def check_coordinator(address: str) -> CoordinatorAnswer:
+        try:
+            return await ask_coordinator(address, timeout_s, loaded, secrets.for_addresses(address))
+        except UpgradeRequiredError as error:
+            too_old.append(error)
+            return CoordinatorAnswer(Peer(address, TOO_OLD))
+
     gathered = await gather_answers(
-        lambda address: ask_coordinator(address, timeout_s, loaded, secrets.for_addresses(address)),
+        check_coordinator,
         check_health,
         is_among,
         coordinators,
@@ -65,6 +81,8 @@ async def gather(
     if is_on_machine:
         gathered = gathered._replace(named=[*gathered.named, *gathered.others], others=[])
     replies = gathered.coordinators
+    if too_old and not any(answer.peer.up for answer in replies.answers):
+        raise too_old[0]
     refusing = next((answer for answer in replies.answers if answer.refusal), None)
     if refusing is not None and not replies.has_leader:
         raise secrets.error(refusing.refusal, refusing.peer.address)

@@ -28,7 +28,15 @@ from flotta_cluster.health.process_findings import (
     findings_of,
     reported_peer,
 )
-from flotta_cluster.health.processes import REPORTING, UNKNOWN, UNREACHABLE, CoordinatorAnswer, GatewayAnswer, Peer
+from flotta_cluster.health.processes import (
+    REPORTING,
+    TOO_OLD,
+    UNKNOWN,
+    UNREACHABLE,
+    CoordinatorAnswer,
+    GatewayAnswer,
+    Peer,
+)
 
 MEMBERS_MAX: Final = 16
 OTHERS_MAX: Final = 32
@@ -252,7 +260,8 @@ def _as_peers_see_them(
     for answer in others:
         peer = answer.peer
         has_invalid_certificate = peer.state == UNREACHABLE and bool(peer.why)  # established links still work
-        if has_leader and not (peer.up or answer.blocked_by or has_invalid_certificate or answer.member in down):
+        has_known_fault = answer.blocked_by or has_invalid_certificate or peer.state == TOO_OLD
+        if has_leader and not (peer.up or has_known_fault or answer.member in down):
             yield answer._replace(peer=replace(peer, state=REPORTING, release=UNKNOWN))
         else:
             yield answer

@@ -49,6 +49,7 @@ from flotta_cluster.health.processes import (
     OTHER_SERVICE,
     OTHER_TLS,
     REPORTING,
+    TOO_OLD,
     UNKNOWN,
     UNRESOLVED,
     CoordinatorAnswer,
@@ -338,7 +339,7 @@ def _remarks(
         elif peer.state == OTHER_TLS:  # its clients may have other settings than the caller
             text = f"gateway {peer.address} cannot be queried from here: it {peer.why}"
             yield finding_of(GATEWAY_NOT_REACHED, peer.address, text)
-        elif peer.why:
+        elif peer.why or peer.state == TOO_OLD:
             text = f"gateway {peer.address}: {peer.state}{_cause(peer)}"
             yield finding_of(GATEWAY_DOWN, peer.address, text)
         elif not peer.answers:
@@ -364,6 +365,8 @@ def _cause(peer: Peer) -> str:
         return f": {peer.failure}"
     if peer.state == OTHER_TLS:
         return f": it {peer.why}; {TLS_ADVICE}"
+    if peer.state == TOO_OLD:
+        return "; stop it, and start it with the release of the cluster"
     if peer.state == UNRESOLVED:
         return "; correct the address or the DNS record, which on Kubernetes exists only while the pod does"
     if peer.why:

@@ -31,6 +31,8 @@ REPORTING = "heard of"
 """The process reports to the coordinators. Whether it can be reached from here is unknown."""
 OTHER_SERVICE = "not a coordinator"
 """Another service listens at the address."""
+TOO_OLD = "release too old"
+"""The process runs a release that cannot share a cluster with this one."""
 UNKNOWN = "unknown"
 """The release of a process that does not report it."""
 

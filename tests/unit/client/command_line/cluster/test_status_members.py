@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 import pytest
+from flotta import UpgradeRequiredError
 from flotta.command_line import overview
 from flotta.command_line.endpoints import COORDINATORS_DEFAULT, GATEWAY_DEFAULT, Guesses
 from flotta_cluster.health.overview import Overview
-from flotta_cluster.health.processes import UNREACHABLE, CoordinatorAnswer, GatewayAnswer, Health, Peer
+from flotta_cluster.health.processes import TOO_OLD, UNREACHABLE, CoordinatorAnswer, GatewayAnswer, Health, Peer
 from flotta_proto.flotta.gateways_pb2 import Gateway, GatewayList
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
@@ -21,10 +22,13 @@ class Network:
 
     routes: dict[str, str] = field(default_factory=lambda: {one: one for one in (*MEMBERS, "db2:7000")})
     dead: tuple[str, ...] = ()
+    too_old: tuple[str, ...] = ()
     is_earlier_release: bool = False
     gateways: tuple[str, ...] = ("db2:7000",)
 
     async def ask_coordinator(self, address: str, *_: object) -> CoordinatorAnswer:
+        if address in self.too_old:
+            raise UpgradeRequiredError(address)
         member = self.routes.get(address)
         if member is None or member in self.dead:
             return CoordinatorAnswer(Peer(address, UNREACHABLE))
@@ -47,6 +51,8 @@ class Network:
         return answer._replace(map=pb.GetShardMapResponse(state=state), nodes=pb.ListNodesResponse(), gateways=gateways)
 
     async def ask_gateway(self, address: str, **_: object) -> GatewayAnswer:
+        if address in self.too_old:
+            raise UpgradeRequiredError(address)
         if address not in self.routes:
             return GatewayAnswer(Peer(address, UNREACHABLE), Health(UNREACHABLE))
         health = Health("serving", remark="", address=self.routes[address], coordinators=MEMBERS)
@@ -88,6 +94,23 @@ async def test_dead_coordinator_is_reported_without_being_named(network: Network
     assert kinds(found) == [("coordinator-down", "db3:9001", True)]
     assert found.fault_tolerance is not None
     assert found.fault_tolerance.text.endswith("the coordinators (3 members, 2 available)")
+
+
+@pytest.mark.parametrize("dead", [(), ("db3:9001",)])
+async def test_machine_that_returns_with_an_old_release_is_reported(network: Network, dead) -> None:
+    network.too_old = ("db3:9001", "db2:7000")
+    network.dead = dead
+    found = await status("db2:9001")
+    assert found.has_map
+    problems = {finding.subject: finding.text for finding in found.findings if finding.is_problem}
+    for address in network.too_old:
+        assert TOO_OLD in problems[address]
+
+
+async def test_cluster_of_an_old_release_is_refused(network: Network) -> None:
+    network.too_old = MEMBERS
+    with pytest.raises(UpgradeRequiredError):
+        await status("db2:9001")
 
 
 async def test_gateway_leads_to_the_coordinators(network: Network) -> None:
