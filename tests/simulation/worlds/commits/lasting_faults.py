@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
+from flotta_gateway.cross_shard.commit import ANSWER_MS_MAX
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta.kv_tables_pb2 import GetRequest
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
@@ -95,7 +96,8 @@ class CommitLiveness(LivenessPhase):
     async def _commit_slowly(self) -> None:
         self._enter("while a large prepare takes longer than recovery waits")
         self._node.logs.extra_s = SLOW_LOG_S
-        await self._commit(self.gateways[0], PREPARED_BY_ORDERS, SLOW_LOG_S + self.answer_s, bytes(120_000))
+        timeout_s = SLOW_LOG_S + self.answer_s + ANSWER_MS_MAX / 1000  # the gateway keeps that much for its answer
+        await self._commit(self.gateways[0], PREPARED_BY_ORDERS, timeout_s, bytes(120_000))
         self._node.logs.extra_s = 0
         await asyncio.sleep(PATIENT_S)
 
