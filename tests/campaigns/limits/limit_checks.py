@@ -58,6 +58,7 @@ UNTESTED = {
     "lifetime of a request id": "takes ten minutes",
     "request duration": "needs a request that hangs for a minute",
     "open requests at a gateway": _OVERLOAD,
+    "requests at a gateway that wait for an unavailable shard": _OVERLOAD,
     "pending requests from a gateway to one node": _OVERLOAD,
     "open requests at a storage node": _OVERLOAD,
     "unread replies per gateway port": _OVERLOAD,
