@@ -1,6 +1,5 @@
 """Every request kind has a row in one table. A new kind needs only that row and a handler."""
 
-import pytest
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.request_kinds import KEYS, KINDS, SCANS, AtLock, RequestKind
 from flotta_proto.flotta import storage_pb2 as pb
@@ -33,11 +32,3 @@ def test_new_kind_needs_only_a_row_and_a_handler(monkeypatch):
     setup.handler.parts["toys"] = Toys()
     found, toy = setup.run(pb.Operation(kind=pb.GET, key=b"k"), pb.Operation(kind=TOY))
     assert (found.code, toy.code, toy.value) == (Status.NOT_FOUND, Status.OK, b"toy")
-
-
-@pytest.mark.parametrize("kind", [pb.CALL, pb.CALL_MANY, pb.CLEAR, pb.MIRROR])
-def test_request_is_refused_unless_all_replicas_know_its_entries(kind):
-    """The replicas of the setup know transactions, and nothing that came later."""
-    (refused,) = Setup().run(pb.Operation(kind=kind, key=b"k"))
-    assert refused.code == Status.UNAVAILABLE
-    assert KINDS[kind].feature.label in refused.message

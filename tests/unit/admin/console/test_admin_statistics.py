@@ -1,4 +1,4 @@
-"""Collecting statistics from processes: one hangs, one runs an earlier release, one is queried twice."""
+"""Collecting statistics from processes: one hangs, one runs an refusing release, one is queried twice."""
 
 from __future__ import annotations
 
@@ -83,12 +83,12 @@ async def test_cluster_statistics_omit_unresponsive_processes(serve: Serve, monk
     monkeypatch.setattr(stats, "ANSWER_S", 1.0)
     twice = recorder(2)
     first, second, again = await serve(recorder(1)), await serve(twice), await serve(twice)
-    earlier, hanging = await serve(), await serve(Hanging(ManualClock()))
-    found = await reader(Coordinators([first, second, again, earlier, hanging])).read(CLUSTER)
+    refusing, hanging = await serve(), await serve(Hanging(ManualClock()))
+    found = await reader(Coordinators([first, second, again, refusing, hanging])).read(CLUSTER)
     assert found.plots == OF_CLUSTER
     assert sorted(one.figures["gets"][0] for one in found.processes) == [1, 2]
     assert found.missing == [
-        f"Gateway {earlier} runs an older release that does not record metrics.",
+        f"Gateway {refusing} did not respond: there is no method /flotta.figures.v1.Figures/Read.",
         f"Gateway {hanging} did not respond within 1 s.",
     ]
 

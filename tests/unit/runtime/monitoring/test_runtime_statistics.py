@@ -9,7 +9,6 @@ import grpc.aio
 import pytest
 from flotta_proto.flotta.figures_pb2 import ReadFiguresRequest
 from flotta_proto.flotta.figures_pb2_grpc import FiguresStub
-from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.rpc.server import build_server, channel, service_of
 from flotta_runtime.stats.counter_deltas import Durations, Rate, quantile
 from flotta_runtime.stats.history import HOUR_MS, PERIOD_MS, SLOTS, StatsHistory
@@ -80,7 +79,7 @@ def test_a_recorder_measures_what_it_watches_and_its_process() -> None:
     assert list(samples["loop_delay_ms"]) == [0]
 
 
-async def test_only_cluster_processes_can_read_statistics(transport: Transport) -> None:
+async def test_only_cluster_processes_can_read_statistics() -> None:
     recorder = StatsRecorder(ManualClock())
     recorder.watch(lambda _: {"unknown": nan, "known": 7})
     recorder.record()

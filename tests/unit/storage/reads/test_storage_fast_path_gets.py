@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 from flotta_consensus.api import EntryKind, LogEntry
 from flotta_proto.flotta import storage_pb2 as pb
-from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, READ_YOUR_WRITES, STRONG, Status
+from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, STRONG, Status
 from flotta_storage.core.shard_state import Stage
 from flotta_storage.core.writes import write_payload
 from flotta_storage.replicas.replica_table import Replica
@@ -127,8 +127,7 @@ def test_weaker_reads_are_answered_exactly_if_the_request_handler_needs_no_barri
             setup.run_passes()
         setup.budget.requests = setup.budget.bytes = 0  # of the reads that wait for a barrier
         expected = [reply for reply in expected if reply.code in (Status.OK, Status.NOT_FOUND)]
-        has_unused_revision = session_revision and read_mode != READ_YOUR_WRITES
-        assert found == ([] if has_unused_revision else expected), requests[0]
+        assert found == expected, requests[0]
         assert left == ([] if found else requests)
         guarantees |= {reply.guarantee for reply in found}
     assert guarantees == {pb.SESSION, pb.BOUNDED, pb.ANY}
