@@ -3,8 +3,8 @@
 Two clusters may have the same internal token, and an operator may enter an address of the wrong one. So processes and
 command lines that know their cluster send its id to coordinators and nodes, and those of another cluster refuse the
 request. Only a few methods, such as those that identify the cluster, answer any caller
-(`method_access.CLUSTER_UNCHECKED`). A request without an id is accepted: earlier releases send none, nor do processes
-without a cluster.
+(`method_access.CLUSTER_UNCHECKED`). A request without an id is accepted: processes that do not know their cluster send
+none.
 """
 
 from __future__ import annotations

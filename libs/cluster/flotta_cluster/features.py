@@ -33,7 +33,7 @@ class Feature(enum.Enum):
     DERIVED_GRANTS = 37, "implicit permissions"
     STORED_SIGN_OUTS = 37, "stored sign-outs"  # set_sign_outs
     REVISION_EPOCHS = 37, "revisions that a restore does not reuse"  # of the embedded database
-    PRIVATE_MAP = 37, "a shard map that needs a permission"  # stores nothing; earlier releases read it without a token
+    PRIVATE_MAP = 37, "a shard map that needs a permission"  # stores nothing; 0.10.0 reads it without a token
     LOGGED_RULES = 37, "read-only tables in the logs of their shards"
     CREATION_TIMES = 37, "the step restore"
 

@@ -8,9 +8,13 @@ stays, but only those clients need it to accept writes.
 
 Its SDK reserves sooner if the response to a commit is `queued`. This release reads that field only after a `Reserve`.
 
+Gateways send the health trailer `REMARK` even if it is empty (`flotta_runtime/rpc/server.py`). Without it, the command
+line of 0.10.0 takes them for outdated.
+
 These branches are for servers of 0.10.0:
 
 - `UndoWriter.can_keep_creation_times` in the SDK takes INVALID_ARGUMENT for a missing step `restore`.
+- `_CANNOT_DECLARE` in the SDK has `AlreadyExistsError`, with which they refuse to change an index.
 - `flotta_admin/operations/sign_outs.py` goes on without `Gateways.MergeEndedSessions`.
 - `flotta_embedded/database/membership.py` sends only the name to a leader that lacks the newer command.
 - `flotta_gateway/mirrors/replication/source_lineage.py` follows a source whose upgrade to 0.10.0 is held. Its proof

@@ -41,7 +41,7 @@ class PeerAnswer:
 
     identity: Identity
     known_store_id: str  # the store id that the peer has recorded for this node; empty: none
-    start: Start | None = None  # the peer's own; None: it has an earlier release
+    start: Start | None = None  # the peer's own; None: the message names none
     known_start: Start | None = None  # the newest start of this node's data directory that the peer knows
     is_starting: bool = False  # the peer does not serve yet
 

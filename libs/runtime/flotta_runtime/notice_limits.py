@@ -11,7 +11,7 @@ from flotta_cluster.health.kinds import REJECTION_KINDS, is_problem
 from flotta_cluster.health.public_text import mask_urls
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 
-# Earlier releases have the same limits, so they cannot be raised.
+# Release 0.10.0 has the same limits, so they cannot be raised.
 NOTICES_MAX: Final = 10
 NOTICE_CHARS_MAX: Final = 1_000  # of the kind and the text together
 

@@ -44,7 +44,6 @@ async def test_digest_from_the_wrong_node_is_ignored(monkeypatch: pytest.MonkeyP
     ("second", "state", "text"),
     [
         ({"indexes_sha256": b"ids"}, "AGREE", "the same rows"),
-        ({}, "AGREE", "the same rows"),  # of an earlier release
         ({"indexes_sha256": b"others"}, "DIFFER", "different request ids or index entries"),
         ({"indexes_sha256": b"ids", "wrong_index": "TTL index"}, "DIFFER", "the TTL index of the replica on node-2"),
     ],

@@ -9,6 +9,6 @@ def test_gateway_reports_hidden_tables():
     assert not has_hidden_tables(ListTablesResponse(tables_hidden=False))
 
 
-def test_list_of_an_earlier_release_is_shortened_if_it_lacks_the_default_table():
+def test_list_without_the_flag_is_shortened_if_it_lacks_the_default_table():
     assert has_hidden_tables(ListTablesResponse(tables=[Table(name="orders")]))
     assert not has_hidden_tables(ListTablesResponse(tables=[Table(name="default")]))

@@ -44,7 +44,7 @@ class UndoWriter:
         self.keeps_creation_times = True
 
     def can_keep_creation_times(self) -> bool:
-        """False if the cluster runs an older release, or its upgrade is not finished."""
+        """False if the cluster runs 0.10.0, or its upgrade is not finished."""
         with nothing_written():
             response = self._send(_PROBE)
             is_unknown_step = response.status.code == Status.INVALID_ARGUMENT  # 0.10.0 has no code for that

@@ -13,7 +13,7 @@ from google.protobuf.message_factory import GetMessageClass
 class Method(NamedTuple):
     """A gRPC method: its path, and the parser of its response.
 
-    `feature`: what gateways of earlier releases lack if they do not know the method; empty: all know it.
+    `feature`: what a server lacks if it does not know the method, such as KvDB's gateway; empty: it is no gateway.
     """
 
     path: str

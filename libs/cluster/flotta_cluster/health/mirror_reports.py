@@ -168,7 +168,7 @@ def behind(report: MirrorReport) -> str:
 
 
 def silence_of(report: MirrorReport) -> int:
-    """For how many ms the source has not answered. Gateways of earlier releases report that as lag without changes."""
+    """For how many ms the source has not answered. If that is not reported, as in a rejoin: lag without changes."""
     if report.silent_ms is not None:
         return report.silent_ms
     return 0 if report.lag_changes else report.lag_ms or 0

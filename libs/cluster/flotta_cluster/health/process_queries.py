@@ -105,7 +105,7 @@ async def ask_coordinator(
     shard_map = _decoded(map_answer, pb.GetShardMapResponse)
     peer = Peer(address, state, node_id, leader.term, leader.release or UNKNOWN, member_id=leader.node_id or node_id)
     cluster_id = leader.cluster_id or (shard_map.state.cluster_id if shard_map is not None else "")
-    member = leader.address or (leader.leader_address if leader.is_leader else "")  # earlier releases report none
+    member = leader.address or (leader.leader_address if leader.is_leader else "")
     return CoordinatorAnswer(
         peer,
         health.not_ready,

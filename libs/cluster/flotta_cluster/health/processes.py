@@ -85,7 +85,7 @@ class Health(NamedTuple):
 
     state: str  # "serving", or why not
     not_ready: str = ""  # why the process cannot do its work
-    remark: str | None = None  # something that an operator should know; None: no answer, or a release without remarks
+    remark: str | None = None  # something that an operator should know; None: no answer, or one without a remark
     problem: str = ""  # what is wrong with the process though it serves: its certificate or heartbeats
     release: str = ""
     details: str = ""  # grpc's error; empty if the process reported its health

@@ -15,8 +15,7 @@ def difference_between(digests: Mapping[str, ReplicaDigest]) -> str:
     indexes = defaultdict[int, set[bytes]](set)
     for digest in digests.values():
         rows[digest.applied_index].add((digest.sha256, digest.keys, digest.epoch))
-        if digest.indexes_sha256:  # earlier releases have none
-            indexes[digest.applied_index].add(digest.indexes_sha256)
+        indexes[digest.applied_index].add(digest.indexes_sha256)
     for position, contents in rows.items():
         if len(contents) > 1:
             return f"replicas that have applied the log up to {position} hold different rows"

@@ -8,7 +8,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 
 
 def has_hidden_tables(listed: ListTablesResponse) -> bool:
-    """Gateways of earlier releases do not report it. But every cluster with shards has the default table."""
+    """If the response does not say, the default table shows it: every cluster with shards has one."""
     if listed.HasField("tables_hidden"):
         return listed.tables_hidden
     return all(table.name != DEFAULT_TABLE for table in listed.tables)

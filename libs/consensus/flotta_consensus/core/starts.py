@@ -46,8 +46,7 @@ class StartError(ValueError):
 
 
 def make_start(number: int, start_id: str, address: str = "") -> Start | None:
-    """A start as a peer named it. None if it named none, as earlier releases do. StartError if the values are
-    invalid."""
+    """A start as a peer named it. None if it named none. StartError if the values are invalid."""
     if not number and not start_id:
         return None
     sizes_fit = 0 < len(start_id) <= _ID_CHARS_MAX and len(address) <= _ADDRESS_CHARS_MAX
@@ -77,8 +76,7 @@ class Judgement(enum.Enum):
 
 
 def judge(known: Start | None, shown: Start | None) -> Judgement:
-    """Compare the start that a process shows with the remembered one. A process of an earlier release shows none, and
-    is let in."""
+    """Compare the start that a process shows with the remembered one. A process that shows none is let in."""
     if shown is None:
         return Judgement.KNOWN
     if known is None:

@@ -238,7 +238,7 @@ def dialer(token: str | None, tls: Tls | None, own: OwnCluster | None = None) ->
 
 class _Health(health.aio.HealthServicer):
     """Adds reports about the process to each answer of `Check`, as trailers. An empty remark means that there is none;
-    earlier releases send no remark at all."""
+    the command line of 0.10.0 takes a gateway that sends no remark at all for an outdated one."""
 
     def __init__(self) -> None:
         super().__init__()

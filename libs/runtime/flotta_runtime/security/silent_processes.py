@@ -79,7 +79,7 @@ def _not_reached(name: str, address: str, failure: ConnectionFailure) -> Cluster
 
 
 def _describe_cut_off(health: Health, mismatch: str) -> str:
-    if health.state == NO_ANSWER:  # earlier releases do not report a blocked event loop
+    if health.state == NO_ANSWER:  # it does not even report a blocked event loop
         return "accepts connections and serves no request: check its disk, which may hang or be frozen, and its log"
     if health.problem:
         return f"answers: its heartbeats fail with: {health.problem[:PROBLEM_CHARS_MAX]}"

@@ -107,7 +107,7 @@ def _cut(part: bytes, value: bytes) -> list[str]:
 
 
 def size_of(row: KeyValue) -> str:
-    """The size of a value that a scan has left out; empty if a node of an earlier release did not report it."""
+    """The size of a value that a scan has left out; empty if the row does not have it."""
     return byte_size(row.value_bytes) if row.HasField("value_bytes") else ""
 
 

@@ -43,7 +43,7 @@ def _check_heartbeat(request: pb.NodeHeartbeatRequest) -> None:
     require_text("node_id", request.node_id)
     require_text("store_id", request.store_id)
     if not request.address:
-        return  # earlier releases report none
+        return  # the node keeps its recorded address
     try:
         checks.check_address("address", request.address)
         checks.check_zone("zone", request.zone)
@@ -254,9 +254,8 @@ def news_in(
 ) -> tuple[shard_commands.ShardReport, ...]:
     """The reports to log.
 
-    A sealed shard reports its revision, also the source of a merge in `default`. Coordinators of earlier releases do
-    not know that field, so reports of `default` are logged without it. Reports of other tables keep it: a table is
-    created only once all coordinators know the field.
+    A sealed shard reports its revision, also the source of a merge in `default`. Reports of `default` are logged
+    without it, and those of other tables keep it.
     """
     news = []
     for report in reports:

@@ -1,7 +1,7 @@
 """Addresses that storage nodes report, and whether the nodes answer there.
 
-Only the leading coordinator has this, and rebuilds it when its leadership begins. Heartbeats of older releases carry
-no address. Such a node is never in doubt, and its heartbeats do not change its recorded address.
+Only the leading coordinator has this, and rebuilds it when its leadership begins. The address in a heartbeat is
+optional. A node that sends none is never in doubt, and its heartbeats do not change its recorded address.
 """
 
 from __future__ import annotations

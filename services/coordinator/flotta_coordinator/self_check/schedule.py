@@ -159,7 +159,7 @@ class CheckSchedule:
             if not _is_alive(state, member.node_id):
                 return f"{member.node_id} is not ALIVE"
             if member.node_id not in self._stored:
-                return f"{member.node_id} does not respond, or runs an older release"
+                return f"{member.node_id} does not respond"
         is_resharding = shard.parent or shard.splits_to or shard.order or shard.sealing
         if shard.phase is not ShardPhase.ACTIVE or shard.moving or is_resharding:
             return "it is being moved, resharded or dropped"

@@ -6,8 +6,7 @@ request without rows. When that succeeds, the read queues again. If it fails, so
 
 A shard is *stalled* while a read waits for it after a failure. Other reads then probe it before they ask it, like a
 circuit breaker. Otherwise each new one would hold its memory until its first attempt has timed out. A lock stalls no
-shard: it concerns only its keys, and the node reports that of a stuck part at once to any read but a probe. A node
-of an older release does not, so its locks count as failures.
+shard: it concerns only its keys, and the node reports that of a stuck part at once to any read but a probe.
 
 Invariant: each further run of a read allows one more backoff, so it gets past whatever its probe has got past.
 """

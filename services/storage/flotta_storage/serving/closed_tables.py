@@ -1,4 +1,4 @@
-"""Requests from processes that check no credentials, such as gateways of an earlier release.
+"""Requests from processes that check no credentials, such as KvDB's gateways.
 
 A process that checks them says so when it connects (`CHECKS_CREDENTIALS`). Requests from any other process may be
 anybody's, so they get no access to tables that are closed on this node's newest map. Calls of the service `Backups`

@@ -1,7 +1,6 @@
 """The check before a split entry: the leader asks the other voters whether their children could start at once.
 
-A voter is ready if its early copy is complete and it has applied the log. A node of an earlier release checks only its
-log, so a split never waits for an upgrade.
+A voter is ready if its early copy is complete and it has applied the log.
 """
 
 from __future__ import annotations

@@ -272,7 +272,7 @@ class ReplicaRepairs:
 
 
 def _reports_corruption(answer: pb.SurveyResponse) -> bool:
-    """Whether a replica has unreadable rows. Earlier releases do not report this for a failing disk."""
+    """Whether a replica has unreadable rows, or wants or gets a new copy."""
     return answer.damaged or answer.copy != pb.SurveyResponse.NONE
 
 

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 FIRST_ROWS: Final = 100
 FIRST_ROWS_BYTES: Final = 256 << 10
 _CANNOT_DECLARE: Final = (AlreadyExistsError, PermissionDeniedError, PreconditionFailedError)
-"""From an older release, for a credential without `admin`, and for a held upgrade, a mirror or resharding."""
+"""From release 0.10.0, for a credential without `admin`, and for a held upgrade, a mirror or resharding."""
 _LOG = logging.getLogger("flotta")
 
 

@@ -106,9 +106,9 @@ def raise_transport(
 ) -> NoReturn:
     """Raise the error for a call that was sent to the gateway at `address` and failed.
 
-    `later`: the feature that the call is about, if gateways of earlier releases lack it. `in_doubt`: an earlier attempt
-    may have been carried out. `changes`: the call may change more than keys. Gateways of earlier releases may refuse
-    such a call after the change. `is_read`: the call changes nothing.
+    `later`: the feature that the call is about, if a server may lack it (`Method.feature`). `in_doubt`: an earlier
+    attempt may have been carried out. `changes`: the call may change more than keys, so a refusal is not taken as proof
+    that nothing has changed. `is_read`: the call changes nothing.
     """
     code = error.code
     details = error.details

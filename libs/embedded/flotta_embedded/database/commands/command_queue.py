@@ -293,7 +293,7 @@ class CommandQueue:
         self._begun += 1
         head = DatabaseHead.decode(self._machine.kept_row(HEAD))
         now_ms = self.recent_time_ms = max(self.now_ms(), earlier.now_ms if earlier is not None else 0)
-        # A node of an earlier release would take revisions for serials, so the first epoch waits until none is left.
+        # A node of 0.10.0 would take revisions for serials, so the first epoch waits until none is left.
         has_epochs = reads.kept_row(EPOCHS) is not None or self._level() >= Feature.REVISION_EPOCHS.level
         salt = self._salt if has_epochs else None
         return RoundState(self._role.term, self._begun, reads, head, earlier, now_ms, salt)

@@ -19,7 +19,7 @@ _NEEDED: Final = "the shard map and the status need a token that has read on the
 
 def is_public(state: ClusterState) -> bool:
     """The implicit permission of `anonymous` on the cluster counts only while it may read all tables. Admin services
-    and smart clients of earlier releases send no token."""
+    and smart clients of 0.10.0 send no token."""
     anonymous = state.credentials.get(ANONYMOUS)
     if anonymous is None or level_in_use(state) < Feature.PRIVATE_MAP.level:
         return True

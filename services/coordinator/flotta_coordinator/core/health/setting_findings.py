@@ -29,7 +29,7 @@ def _risks(reports: Sequence[ProcessReport]) -> Iterator[ClusterFinding]:
 
 
 def _differences(reports: Sequence[ProcessReport]) -> Iterator[ClusterFinding]:
-    """A process that does not report a setting, such as one of an earlier release, is not compared."""
+    """A process that does not report a setting, such as one that 0.10.0 lacks, is not compared."""
     by_setting: dict[tuple[str, str], dict[str, list[str]]] = {}
     for report in reports:
         for setting, digest in report.setting_digests.items():

@@ -3,8 +3,8 @@
 Only one backup or restore runs at a time. A restore creates its tables once it has found its backup complete, and only
 under free names. So it never overwrites a table in use. Restored rows keep their versions, and each later write has a
 greater one than all of them. `restore_transitions.py` creates these tables, also in place of a `default` that no client
-has ever written to. Two functions here create them while some coordinator runs an earlier release. Restores by clients
-of Armada are not operations, and replace tables in use (`staged_tables.py`).
+has ever written to. Two functions here create them for log entries of earlier releases. Restores by clients of Armada
+are not operations, and replace tables in use (`staged_tables.py`).
 
 An operation that has ended refuses reports. That is how its process learns that it was cancelled.
 """
@@ -123,8 +123,8 @@ def create_for_restore(draft: Draft, command: CreateForRestore) -> Applied:
 
 
 def create_tables_for_restore(draft: Draft, command: CreateTablesForRestore) -> Applied:
-    """Create all tables that a restore will fill, or none, while some coordinator runs an earlier release. They take
-    writes at once. A repeat changes nothing."""
+    """Create all tables that a restore will fill, or none, for a log entry of an earlier release. They take writes at
+    once. A repeat changes nothing."""
     operation = running_restore(draft, command.number)
     checks.check_range("revision_base", command.revision_base, 0, REVISION_MAX)
     made = restore_tables(draft, command, token=f"restore by operation {operation.number}")

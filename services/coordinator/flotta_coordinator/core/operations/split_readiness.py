@@ -2,8 +2,7 @@
 
 Each replica reports its early copy in its node's heartbeats. The table switches when every voter that is not DEAD is
 ready, and these voters are a quorum of each shard. A SUSPECT node is not ready: it is often only slow, and the
-children would run without it until its copy is done. A node of an earlier release makes no copy and counts as ready, so
-the keys of its children wait for their rows, as they do in that release.
+children would run without it until its copy is done.
 
 A copy can be lost after the switch. The leader of each shard then waits until it and a quorum are ready again, and the
 reports only explain that wait.
@@ -48,7 +47,6 @@ _WORDS: Final = {
     CopyState.PRUNING: "is still deleting the rows that it gave away in the previous split",
 }
 
-_PASSING: Final = frozenset({CopyState.READY})
 _BLOCKING: Final = frozenset({CopyState.NO_ROOM, CopyState.DAMAGED})
 
 
@@ -86,12 +84,12 @@ def preparation(state: ClusterState, operation: Operation, nodes: Mapping[str, N
         if not has_quorum(len(copies), len(shard.members)):
             obstacles.append(f"most replicas of {shard.shard_id} do not respond")
         for node_id, copy in copies.items():
-            ready += copy.state in _PASSING
+            ready += copy.state is CopyState.READY
             total += 1
             rows += copy.rows
             if copy.state in _BLOCKING:
                 obstacles.append(_sentence(shard, node_id, copy))
-            elif copy.state not in (*_PASSING, CopyState.COPYING):
+            elif copy.state not in (CopyState.READY, CopyState.COPYING):
                 delays.append(_sentence(shard, node_id, copy))
     progress = f"preparing the split: {ready} of {total} replicas are ready, {rows:,} rows read"
     if delays:

@@ -38,7 +38,7 @@ def is_at_split(table: TableMirror) -> bool:
 
 async def record_split(table: TableMirror) -> int:
     """Record the split in each shard of a table that `is_at_split`, and return the shard count after it. 0: a shard has
-    not recorded it, for example because one of its nodes runs an earlier release. Raises RequestFailed."""
+    not recorded it. Raises RequestFailed."""
     steps = _split_steps(table)
     landed = await asyncio.gather(*(shard.local.take(step) for shard, step in zip(table.shards, steps, strict=True)))
     return steps[0].split.shard_count if all(result.progress.has_split for result in landed) else 0

@@ -1,7 +1,7 @@
 """The source's list of tables, kept current by long polling.
 
 Between two rounds, one request waits at the source until its tables change. So a new table is mirrored soon, and an
-idle source gets one request per round. Armada and earlier releases answer at once: they are asked only once per round.
+idle source gets one request per round. Armada answers at once, so it is asked only once per round.
 """
 
 from __future__ import annotations
