@@ -40,7 +40,7 @@ class EarlierPeer:
 
     address: str
     release: str  # empty: it reports none
-    used_level: int | None = None  # only coordinators report it
+    used_level: int | None = None  # only the coordinators of a cluster that has formed report it
 
 
 def needs_check(stored: Stored | None) -> bool:
@@ -102,4 +102,4 @@ async def _used_level_of(channel: Channel) -> int | None:
         )
     except grpc.aio.AioRpcError:
         return None
-    return int(survey.used_level)
+    return int(survey.used_level) if survey.replica else None

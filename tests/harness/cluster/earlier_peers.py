@@ -24,22 +24,27 @@ class _Health(health_pb2_grpc.HealthServicer):
 
 
 class _Roster(roster_pb2_grpc.RosterServicer):
-    def __init__(self, used_level: int) -> None:
+    def __init__(self, used_level: int, replica: int) -> None:
         self._used_level = used_level
+        self._replica = replica
 
     async def Survey(self, request: Any, context: Any) -> roster_pb2.RosterSurvey:
-        return roster_pb2.RosterSurvey(used_level=self._used_level)
+        return roster_pb2.RosterSurvey(used_level=self._used_level, replica=self._replica)
 
 
 @asynccontextmanager
 async def earlier_peer(
-    address: str, release: str | None, used_level: int | None = None, tls: grpc.ServerCredentials | None = None
+    address: str,
+    release: str | None,
+    used_level: int | None = None,
+    tls: grpc.ServerCredentials | None = None,
+    replica: int = 1,
 ) -> AsyncIterator[int]:
-    """Yields its port. With a `used_level` it is a coordinator."""
+    """Yields its port. With a `used_level` it is a coordinator, which has no cluster yet if `replica` is 0."""
     server = grpc.aio.server()
     health_pb2_grpc.add_HealthServicer_to_server(_Health(release), server)
     if used_level is not None:
-        roster = _Roster(used_level)  # type: ignore[abstract]
+        roster = _Roster(used_level, replica)  # type: ignore[abstract]
         roster_pb2_grpc.add_RosterServicer_to_server(roster, server)
     port = server.add_insecure_port(address) if tls is None else server.add_secure_port(address, tls)
     await server.start()

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import grpc.aio
 import pytest
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.features import FLOOR, FLOOR_RELEASE
+from flotta_consensus.floor_check import check_peers
 from flotta_consensus.identity import read_stored
 from flotta_coordinator.app import launch
 from flotta_coordinator.upgrades import Upgrades
@@ -15,6 +18,7 @@ from flotta_proto.flotta import gateways_pb2
 from flotta_proto.flotta.cluster_pb2 import NodeHeartbeatRequest
 from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
 from flotta_runtime.errors import StartupError
+from flotta_runtime.rpc.server import channel
 
 from scripts.free_ports import free_address
 from tests.harness.cluster.earlier_peers import contents, earlier_peer, forget_level
@@ -101,6 +105,16 @@ async def test_coordinator_that_missed_the_finish_starts_beside_the_previous_rel
         assert read_stored(tmp_path / "c1").used_level == FLOOR
     finally:
         await cluster.close()
+
+
+async def test_new_cluster_is_founded_beside_the_previous_release():
+    """A coordinator that waits for the other founders has no upgrade to finish."""
+    dial = partial(channel, token="token")
+    async with earlier_peer("127.0.0.1:0", FLOOR_RELEASE, HELD_AT, replica=0) as port:
+        await check_peers(None, [f"127.0.0.1:{port}"], dial)
+    async with earlier_peer("127.0.0.1:0", FLOOR_RELEASE, HELD_AT) as port:
+        with pytest.raises(StartupError, match=UNFINISHED):
+            await check_peers(None, [f"127.0.0.1:{port}"], dial)
 
 
 async def test_leader_logs_the_floor_before_it_serves(tmp_path):
