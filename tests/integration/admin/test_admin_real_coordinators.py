@@ -13,11 +13,13 @@ from unittest import mock
 import httpx
 import pytest
 from flotta_admin.cluster.known_map import MapCache
+from flotta_cluster.features import FLOOR
 from flotta_consensus.levels import LEVEL
 from flotta_coordinator.app import CoordinatorApp, launch
 from flotta_coordinator.group import GROUP
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_proto.flotta import cluster_pb2, cluster_pb2_grpc
+from flotta_proto.flotta.upgrades_pb2 import FinishUpgradeResponse
 from flotta_proto.kvdb import coordinator_pb2, coordinator_pb2_grpc
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.own_cluster import OwnCluster
@@ -215,6 +217,16 @@ async def test_change_that_reaches_no_coordinator_names_the_cause(stack: AsyncEx
     assert answer.status_code == 503
     assert "Check that a majority of the coordinators is running" in answer.json()["message"]
     assert f"{address} cannot be reached" in answer.json()["message"]
+
+
+async def test_finish_is_refused_while_the_previous_release_leads(stack: AsyncExitStack) -> None:
+    service = await stack.enter_async_context(admin((free_address(),)))
+    web = await stack.enter_async_context(client(service))
+    nothing_done = FinishUpgradeResponse(level=FLOOR, previous_level=FLOOR)
+    with mock.patch.object(service.context.coordinators, "finish_upgrade", return_value=nothing_done):
+        answer = await web.post("/admin/upgrade/finish")
+    assert answer.status_code == 412
+    assert "upgrade all machines first" in answer.json()["message"]
 
 
 async def test_large_map_is_updated_by_deltas(stack: AsyncExitStack, tmp_path: Path) -> None:
