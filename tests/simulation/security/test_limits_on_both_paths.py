@@ -5,11 +5,13 @@ from typing import NamedTuple
 
 import grpc
 import pytest
+from flotta_cluster.indexes.queries import set_range
 from flotta_proto.flotta import access_pb2, indexes_pb2, txn_pb2
 from flotta_proto.flotta import kv_tables_pb2 as kv
 from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub, IndexQueriesStub
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, TransactionsStub
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from tests.simulation.calm_cluster import small_cluster
@@ -54,6 +56,7 @@ class Gateways:
         for number in range(3):
             cluster.call(KvStub, "Put", kv.PutRequest(table="main", put={"key": b"row%d" % number, "value": ROW}))
         cluster.wait(2_000)
+        self.definition = cluster.call(*CALLS["query"]).index_definition
         for gateway in (self.python, self.native):
             assert self.call(gateway, "across shards").code == Status.OK  # the router learns the home
 
@@ -65,6 +68,8 @@ class Gateways:
         stub, method, request = CALLS[kind]
         if kind == "across shards":
             request.ctx.request_id = f"{id_at(self)}{next(NUMBERS)}"  # the router needs its time
+        if kind == "query":  # the router needs its range
+            set_range(request, IndexDefinition.FromString(self.definition), self.definition)
         metadata = [("authorization", f"Bearer {token}")] if token else []
         return getattr(stub(self.cluster.channel(gateway.address)), method)(request, timeout=5, metadata=metadata)
 
