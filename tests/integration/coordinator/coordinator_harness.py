@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -80,10 +80,11 @@ class Client:
         return aiter(stream)
 
 
-async def join_nodes(client: Client, count: int) -> None:
+async def join_nodes(client: Client, count: int, zones: Sequence[str] = ()) -> None:
     """Storage nodes as the coordinator sees them: hello, then one heartbeat each."""
     for number in range(1, count + 1):
-        assert (await client.hello(f"node-{number}", f"store-{number}")).accepted
+        zone = zones[number - 1] if zones else ""
+        assert (await client.hello(f"node-{number}", f"store-{number}", zone=zone)).accepted
         assert (await client.heartbeat(f"node-{number}", f"store-{number}")).accepted
 
 

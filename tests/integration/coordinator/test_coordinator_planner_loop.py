@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from unittest import mock
@@ -113,7 +113,7 @@ class Nodes:
 
 
 @asynccontextmanager
-async def living(root: Path, count: int, **settings: int) -> AsyncIterator[Nodes]:
+async def living(root: Path, count: int, zones: Sequence[str] = (), **settings: int) -> AsyncIterator[Nodes]:
     """One coordinator, one shard of three replicas on the first of so many nodes, all of them alive."""
     cluster = Coordinators(root, 1, **{**HASTE, **settings})
     await cluster.start()
@@ -128,7 +128,7 @@ async def living(root: Path, count: int, **settings: int) -> AsyncIterator[Nodes
 
     try:
         with mock.patch.object(FailureDetector, "due_changes", due_without_delays):
-            await join_nodes(nodes.client, count)
+            await join_nodes(nodes.client, count, zones)
             assert (await nodes.client.init(1, 3)).success
             await report_leaders(nodes.client)
             beats = asyncio.create_task(nodes.run())
@@ -176,9 +176,7 @@ async def test_stalled_move_is_reported_and_redirected(tmp_path: Path) -> None:
 
 
 async def test_replacement_goes_to_the_zone_without_a_replica(tmp_path: Path) -> None:
-    async with living(tmp_path, 5) as nodes:
-        for node_id, zone in (("node-1", "a"), ("node-2", "b"), ("node-3", "c"), ("node-4", "a"), ("node-5", "b")):
-            assert (await nodes.client.register(node_id, f"{node_id}:8001", zone)).success
+    async with living(tmp_path, 5, zones=("a", "b", "c", "a", "b")) as nodes:
         nodes.silence("node-2")
         targets = await until(nodes.targets, "node-2 is replaced")
         assert {target.node_id for target in targets} == {"node-1", "node-3", "node-5"}

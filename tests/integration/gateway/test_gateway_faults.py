@@ -335,6 +335,8 @@ async def test_reply_after_the_deadline_is_dropped(cluster: FakeCluster, start_g
 
 async def test_overload_is_refused_early(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster, node_operations_max=5, requests_max=8, deadline_default_ms=1_000)
+    # Until the link is up, requests are parked, which has a lower limit.
+    assert (await stub.Put(put(), timeout=20)).status.code == Status.OK
     cluster.leader_of(SHARD).fault = lambda _op: "drop"
     answers = await asyncio.gather(*(stub.Put(put()) for _ in range(20)))
     codes = [answer.status.code for answer in answers]
