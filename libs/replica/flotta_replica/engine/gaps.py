@@ -363,6 +363,9 @@ class FrozenGapView:
             return merge_scans(self, ranges)
         return self._view.stream_ranges(ranges, self._check_gap)
 
-    def _check_gap(self, low: bytes, high: bytes, _took_ns: int) -> None:
-        """As in `GapView`."""
+    def _check_gap(self, low: bytes, high: bytes, took_ns: int) -> None:
+        """As in `GapView`. A scan jumps over a known gap without measuring it, so such a gap gets the time of this
+        step. Splits may have left it with far too little, and every later stream would pass its tombstones."""
         next(self.scan(low, high, limit=1), None)
+        if took_ns > LONG_SEARCH_NS and self._gaps.after(low) >= high:
+            self._gaps.learn(low, high, took_ns)
