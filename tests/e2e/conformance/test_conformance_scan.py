@@ -31,10 +31,10 @@ def put(key: bytes, value: bytes, **options: Any) -> BatchItem:
 
 
 @pytest.fixture(scope="module")
-def written(all_endpoints: Endpoints) -> Iterator[None]:
-    batch(all_endpoints, [put(key, value) for key, value in ROWS.items()])
+def written(endpoints: Endpoints) -> Iterator[None]:
+    batch(endpoints, [put(key, value) for key, value in ROWS.items()])
     yield
-    batch(all_endpoints, [BatchItem(delete=pb.DeleteRequest(key=key)) for key in ROWS])
+    batch(endpoints, [BatchItem(delete=pb.DeleteRequest(key=key)) for key in ROWS])
 
 
 @pytest.fixture

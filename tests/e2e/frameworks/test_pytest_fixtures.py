@@ -100,8 +100,8 @@ def test_guard_fails_tests_that_hide_the_error(forbidden, tmp_path):
     (settings,) = re.findall(r"```ini\n(.*?)```", text_of(PAGE), re.DOTALL)
     (tmp_path / "pytest.ini").write_text(settings)
     output = run_pytest(tmp_path, "--show-capture=no", FLOTTA_GATEWAY=forbidden)
-    assert "\n14 failed, 1 passed in" in output, output
-    assert len(re.findall(f"_\nflotta_forbid_other_clusters refused a call to .*{forbidden};", output)) == 14, output
+    assert "\n13 failed, 1 passed in" in output, output
+    assert len(re.findall(f"_\nflotta_forbid_other_clusters refused a call to .*{forbidden};", output)) == 13, output
 
 
 DEFAULT_GUARD_CHECKS = """

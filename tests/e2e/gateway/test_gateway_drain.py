@@ -220,6 +220,6 @@ async def test_stopping_storage_nodes_hand_over_and_lose_no_calls(tmp_path: Path
                 ended.append((name, await terminate(cluster, name, callers)))
                 assert "stopping as a leader" not in cluster.log(name), "a leadership was not handed over"
                 await start_again(cluster, name, cluster.port(name))
-        print_summary(callers, ended, "links")
+        print_summary(callers, ended)
         none_failed(*callers)
         await replicas_equal(cluster)

@@ -67,16 +67,11 @@ async def test_options_reach_the_node(cluster: FakeCluster, start_gateway: Start
     _, stub = await start_gateway(cluster)
     key = b"options"
     leader = cluster.leader_of(f"shard-{shard_index(key, 4)}")
-    await stub.Get(
-        gw.GetRequest(
-            key=key,
-            head_only=True,
-            options=gw.ReadOptions(
-                consistency=gw.STRONG, read_mode=gw.READ_YOUR_WRITES, max_staleness_ms=7, session_revision=9
-            ),
-        ),
-        timeout=3,
-    )
+    for consistency in (gw.CONSISTENCY_UNSPECIFIED, gw.STRONG):
+        options = gw.ReadOptions(
+            consistency=consistency, read_mode=gw.READ_YOUR_WRITES, max_staleness_ms=7, session_revision=9
+        )
+        await stub.Get(gw.GetRequest(key=key, head_only=True, options=options), timeout=3)
     await stub.Put(
         gw.PutRequest(
             key=key,
@@ -92,9 +87,11 @@ async def test_options_reach_the_node(cluster: FakeCluster, start_gateway: Start
             options=gw.WriteOptions(if_not_exists=True, durability=gw.WAL_ASYNC),
         )
     )
-    get, put, create = leader.seen
-    assert (get.kind, get.head_only, get.consistency) == (sp.GET, True, gw.CONSISTENCY_UNSPECIFIED)  # which is STRONG
+    get, strong, put, create = leader.seen
+    assert (get.kind, get.head_only, get.consistency) == (sp.GET, True, gw.CONSISTENCY_UNSPECIFIED)
     assert (get.read_mode, get.max_staleness_ms, get.session_revision) == (gw.READ_YOUR_WRITES, 7, 9)
+    # STRONG overrides the other options, and a read without options is a strong one.
+    assert (strong.consistency, strong.read_mode, strong.max_staleness_ms, strong.session_revision) == (0, 0, 0, 0)
     assert 0 < get.deadline_ms <= 3000
     assert (put.kind, put.value, put.ttl_ms, put.if_version_equals) == (sp.PUT, b"v", 1234, 77)
     assert put.request_id == ""

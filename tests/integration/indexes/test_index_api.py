@@ -24,6 +24,7 @@ from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_proto.regatta import regatta_pb2, regatta_pb2_grpc
 from flotta_replica.registry import Registry
+from flotta_storage.requests import replies
 
 from tests.harness.cluster.whole_cluster import ANY, running_in_thread
 from tests.harness.refusals import has_reason, refused_for
@@ -201,8 +202,14 @@ def test_query_within_a_tag_reads_one_shard(new_table):
 
 
 def test_duplicate_fails_every_write_whole_and_without_a_retry(new_table, monkeypatch):
-    # With other words, only the typed field can identify the error.
-    monkeypatch.setattr("flotta_storage.requests.replies.DUPLICATE_PREFIX", "a duplicate value of ")
+    make_reply = replies._reply
+
+    def reworded(request, code, message, *details, **fields):
+        """With other words, only the typed field can identify the error."""
+        message = message.replace("duplicate value in unique index", "a duplicate value of")
+        return make_reply(request, code, message, *details, **fields)
+
+    monkeypatch.setattr(replies, "_reply", reworded)
     users, taken, runs = new_table(shards=3, tags=True), User("x"), []
     users.put_many({"{a}1": taken, "{a}2": User("y")})
     users.create_index("email", ["$tag", "email"], unique=True)
@@ -231,7 +238,7 @@ def test_duplicate_fails_every_write_whole_and_without_a_retry(new_table, monkey
     with mock.patch("flotta._core.messages.duplicate_index", return_value=""):  # as in SDKs without indexes
         for names in groups:
             with pytest.raises(
-                flotta.FlottaError, match="duplicate value", check=has_reason(ErrorReason.DUPLICATE_VALUE)
+                flotta.FlottaError, match="a duplicate value of", check=has_reason(ErrorReason.DUPLICATE_VALUE)
             ):
                 users.put_many(dict.fromkeys(names, taken))
             assert keys(users.scan()) == "{a}1{a}2"
