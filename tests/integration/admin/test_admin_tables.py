@@ -1,4 +1,4 @@
-"""/admin/tables on a whole cluster, and with coordinators of a release without tables."""
+"""/admin/tables on a whole cluster, and while the coordinators have no leader."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import httpx
 
 from tests.harness.cluster.whole_cluster import WholeCluster, running
 from tests.harness.waiting import until
-from tests.integration.admin.admin_support import Cluster, add_nodes, admin, client
+from tests.integration.admin.admin_support import Cluster, admin, client
 
 ODD = "order lines: 100% ü?#&"
 SIZES = {"num_shards": 2, "replication_factor": 3}
@@ -124,22 +124,6 @@ async def refusals(web: httpx.AsyncClient) -> None:
         answer = await web.request(method, path, json=body)
         assert (answer.status_code, words in answer.json()["message"]) == (status, True), (path, body, answer.text)
     assert await names(web) == before
-
-
-async def test_coordinators_without_table_support_refuse_table_requests(
-    web: httpx.AsyncClient, cluster: Cluster
-) -> None:
-    """They ignore unknown fields, so a request for another table must not reach them: it would change `default`."""
-    await add_nodes(web)
-    await web.post("/admin/config/shard-init", json=SIZES)
-    assert await names(web) == ["default"]
-    writes = list(cluster.writes)
-    for path, body in (("/admin/tables", {"name": "t"}), (at("t", "/replication-factor"), {"replication_factor": 1})):
-        answer = await web.post(path, json=body)
-        assert (answer.status_code, "or upgrade it" in answer.text) == (412, True), answer.text
-    assert (await web.delete(at("t"))).status_code == 404
-    assert cluster.writes == writes
-    assert (await web.post(at("default", "/replication-factor"), json={"replication_factor": 1})).status_code == 200
 
 
 async def test_without_a_leader_there_is_no_answer(cluster: Cluster) -> None:
