@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from scripts.release import FEATURES
+
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = (ROOT / "docs/contributing/releasing.md").read_text()
 ELSEWHERE = ("make test", "make mixed-releases", "make dist", "git push")
@@ -21,8 +23,10 @@ pytestmark = pytest.mark.system
 def clone(tmp_path: Path) -> Path:
     """Of what is committed, with the files of this checkout that a release needs."""
     subprocess.run(["git", "clone", "--quiet", ROOT, tmp_path / "clone"], check=True)
-    for name in ("Makefile", "version.py", "scripts/release.py", "scripts/build.py", "README.md", "docker-compose.yml"):
+    scripts = ("Makefile", "version.py", "scripts/release.py", "scripts/build.py")
+    for name in (*scripts, FEATURES, "README.md", "docker-compose.yml"):
         text = re.sub("^RELEASE = .*", 'RELEASE = "0.2.0"', (ROOT / name).read_text(), flags=re.MULTILINE)
+        text = re.sub("^FLOOR_RELEASE: .*", 'FLOOR_RELEASE: Final = "0.2.0"', text, flags=re.MULTILINE)
         (tmp_path / "clone" / name).write_text(text)
     (tmp_path / "clone" / "CHANGELOG.md").write_text(
         "# Changelog\n\n## Unreleased\n\n- News.\n\n## 0.2.0 - 2026-12-23\n"
