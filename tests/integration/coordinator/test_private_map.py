@@ -8,7 +8,9 @@ import pytest
 from flotta.command_line.endpoints import CoordinatorSecrets
 from flotta.command_line.overview import gather
 from flotta_cluster.health.kinds import DISK_FILLING
+from flotta_consensus.levels import LEVEL
 from flotta_coordinator.core.health.failure_detector import ReportedNotice
+from flotta_coordinator.core.upgrades.upgrade_transitions import level_in_use
 from flotta_proto.flotta import access_pb2 as access
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -33,6 +35,7 @@ async def close(cluster: Coordinators) -> None:
         request = access.GrantRequest(name=name, grant=access.Grant(scope=scope, right=right))
         await until(lambda request=request: stub.Grant(request, **how), **RETRY)
     await until(lambda: all("anonymous" in app.store.state().credentials for app in cluster.apps.values()))
+    await until(lambda: all(level_in_use(app.store.state()) == LEVEL for app in cluster.apps.values()))
 
 
 async def test_follower_checks_its_caller_also_without_a_quorum(three: Coordinators) -> None:
