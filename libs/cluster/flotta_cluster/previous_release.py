@@ -1,4 +1,4 @@
-"""What this release keeps only to run beside release 0.10.0. Pure.
+"""Lists the code that this release keeps only to run beside release 0.10.0. Pure.
 
 A release runs beside the servers and SDKs of the one before it, and no older ones. So the next release deletes all that
 is named here, with its handlers and messages, and lists what it keeps for this one.

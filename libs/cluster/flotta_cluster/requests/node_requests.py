@@ -1,4 +1,4 @@
-"""What all requests for storage nodes take from those of clients. Pure."""
+"""Copies the common fields of clients' requests into those for storage nodes. Pure."""
 
 from __future__ import annotations
 

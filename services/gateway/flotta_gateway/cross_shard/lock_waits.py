@@ -1,4 +1,4 @@
-"""What a commit does after an attempt has met a lock or a reservation. It holds no lock meanwhile.
+"""Makes a commit wait after an attempt has met a lock or a reservation. It holds no lock meanwhile.
 
 The rival will probably change what the commit has read. Stale commits in a queue would each be granted their keys, only
 to lose. So a commit with reads gives the rival the time of one attempt, and checks them. It queues

@@ -23,7 +23,7 @@ class ArchiveClock:
         self._offsets_ms: dict[str, int] = {}  # from the monotonic time
 
     def compare(self, source: Literal["coordinators", "nodes"], time_ms: int) -> None:
-        """They have just read their clock. 0: there is no reading, as after a round without replies."""
+        """Notes a new reading of the source's clock. 0: there is no reading, as after a round without replies."""
         if time_ms:
             self._offsets_ms[source] = time_ms - self.monotonic_ms()
 
