@@ -14,7 +14,7 @@ from uuid import UUID
 
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.errors import InvalidArgument
-from flotta_cluster.indexes.values import decode_part, encode_part
+from flotta_cluster.indexes.values import ENCODERS, decode_part, encode_part
 from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
@@ -23,6 +23,7 @@ from flotta.errors import InvalidArgumentError
 from flotta.models import Data
 
 _PART_TYPES: Final = Data | int | UUID | date | SupportsIndex  # the protocol comes last, because its check is slow
+_PART_ENCODERS: Final = {kind: encode for kind, encode in ENCODERS.items() if kind not in (bool, float)}
 
 
 def key(*parts: Data | int | UUID | date, tag: Data | int | UUID | date = OMITTED) -> bytes:
@@ -34,9 +35,12 @@ def key(*parts: Data | int | UUID | date, tag: Data | int | UUID | date = OMITTE
     """
     if tag is None:
         raise InvalidArgumentError("tag is None. Check the variable; omit the argument for a key without a tag")
-    data = b"" if tag is OMITTED else b"{%b}" % _encode("tag", tag)
-    for index, part in enumerate(parts):
-        data += _encode(f"parts[{index}]", part)
+    try:
+        data = b"" if tag is OMITTED else b"{%b}" % _PART_ENCODERS.get(type(tag), _encode)("tag", tag)
+        for part in parts:
+            data += _PART_ENCODERS.get(type(part), _encode)("", part)
+    except InvalidArgument as error:
+        raise InvalidArgumentError(_first_problem(tag, parts) or error.message) from None
     if len(data) > KEY_BYTES_MAX:
         raise InvalidArgumentError(
             f"key is {len(data)} bytes long; the limit is {KEY_BYTES_MAX}", reason=ErrorReason.TOO_LONG
@@ -58,8 +62,17 @@ def split_key(data: Data) -> tuple[Any, ...]:
 def _encode(name: str, part: object) -> bytes:
     if isinstance(part, bool) or not isinstance(part, _PART_TYPES):
         kinds = "str, int, UUID, date, datetime or bytes"
-        raise InvalidArgumentError(f"{name} is of type {type(part).__name__}; it must be {kinds}")
+        raise InvalidArgument(f"{name} is of type {type(part).__name__}; it must be {kinds}")
+    return encode_part(name, part)
+
+
+def _first_problem(tag: object, parts: tuple[object, ...]) -> str:
+    """The error of the first invalid argument, with its name. Formatting a name costs as much as encoding a part."""
     try:
-        return encode_part(name, part)
+        if tag is not OMITTED:
+            _encode("tag", tag)
+        for index, part in enumerate(parts):
+            _encode(f"parts[{index}]", part)
     except InvalidArgument as error:
-        raise InvalidArgumentError(error.message) from None
+        return error.message
+    return ""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 import operator
+import re
 import struct
 from collections.abc import Callable
 from contextlib import suppress
@@ -26,6 +27,9 @@ NULL: Final = b"-:#"
 NULL_TEXT: Final = r"\N"  # on the command line and in the console
 INDEXED_BYTES_MAX: Final = 512  # of all indexed fields of a row
 DIGITS_MAX: Final = 26  # one letter gives the length
+_TOO_LARGE = 10**DIGITS_MAX
+_BEFORE_LENGTHS = ord("a") - 1
+_BEFORE_NEGATIVE_LENGTHS = ord("Z") + 1
 _SIGN_BIT = 1 << 63
 _ALL_BITS = (1 << 64) - 1
 # Each escape character lies within the range that it escapes, which keeps the order.
@@ -34,6 +38,7 @@ _ESCAPES = (
     *map(chr, range(0x26, 0x7B)),  # unchanged, but `translate` handles an exception for each character that is missing
     *(f"~{code:02X}" for code in range(0x7B, 0x80)),
 )
+_ESCAPED = re.compile(r"[\x00-\x25\x7b-\x7f]")
 
 
 def _decode_float(text: str) -> Any:
@@ -71,12 +76,10 @@ _KEY_TYPE_NAMES: Final = ("str", "int", "float", "bool", "date", "datetime", "uu
 
 def encode_part(name: str, value: object) -> bytes:
     """Raises InvalidArgument, which calls the value `name`."""
-    if type(value) is str and value.isalnum():  # like most ids; nothing is escaped, which halves the cost
-        return b"s:%b#" % value.encode()
-    try:
-        return NULL if value is None else f"{_encode(name, value)}#".encode()
-    except UnicodeEncodeError:
-        raise InvalidArgument(f"{name} has a lone surrogate, so it cannot be encoded as UTF-8") from None
+    if value is None:
+        return NULL
+    encode = ENCODERS.get(type(value)) or _inherited_encoder(name, value)
+    return encode(name, value)
 
 
 def encode_field_part(name: str, value: object) -> bytes:
@@ -126,36 +129,80 @@ def parse_value(type_name: str, text: str) -> Any:
         raise InvalidArgument(f"{text!r:.80} is not a valid {type_name}") from None
 
 
-def _encode(name: str, value: object) -> str:
-    if isinstance(value, str):
-        return f"s:{str.translate(value, _ESCAPES)}"
-    if isinstance(value, bytes | bytearray | memoryview):
-        return f"x:{value.hex()}"
-    if isinstance(value, UUID):
-        return f"u:{UUID.__str__(value)}"
-    if isinstance(value, datetime):
-        with suppress(OverflowError):
-            if value.utcoffset() is not None:
-                text = datetime.isoformat(value.astimezone(UTC), timespec="microseconds")
-                return f"t:{text.removesuffix('+00:00')}Z"
+def _encode_text(name: str, value: str) -> bytes:
+    if type(value) is not str or (not value.isalnum() and _ESCAPED.search(value)):  # most ids need no escapes
+        value = str.translate(value, _ESCAPES)
+    try:
+        return b"s:%b#" % value.encode()
+    except UnicodeEncodeError:
+        raise InvalidArgument(f"{name} has a lone surrogate, so it cannot be encoded as UTF-8") from None
+
+
+def _encode_bytes(_name: str, value: bytes | bytearray | memoryview) -> bytes:
+    return f"x:{value.hex()}#".encode()
+
+
+def _encode_uuid(_name: str, value: UUID) -> bytes:
+    return f"u:{UUID.__str__(value)}#".encode()
+
+
+def _encode_datetime(name: str, value: datetime) -> bytes:
+    try:
+        in_utc = None if value.utcoffset() is None else value.astimezone(UTC)
+    except OverflowError:
+        in_utc = None
+    if in_utc is None:
         raise InvalidArgument(f"{name} must have a time zone, and a year from 1 to 9999 in UTC")
-    return f"d:{date.isoformat(value)}" if isinstance(value, date) else _encode_number(name, value)
+    text = datetime.isoformat(in_utc, "T", "microseconds")
+    return f"t:{text.removesuffix('+00:00')}Z#".encode()
 
 
-def _encode_number(name: str, value: object) -> str:
-    if isinstance(value, bool):
-        return f"b:{value:d}"
-    if isinstance(value, float):
-        if not math.isfinite(value):
-            raise InvalidArgument(f"{name} must be a finite number")
-        bits = int.from_bytes(struct.pack(">d", value or 0.0))
-        return f"f:{bits ^ (_ALL_BITS if bits & _SIGN_BIT else _SIGN_BIT):016x}"
-    if not isinstance(value, int) and not isinstance(value, SupportsIndex):  # checking a protocol is slow
-        known = ", ".join(_KEY_TYPE_NAMES)
-        raise InvalidArgument(f"{name} is of type {type(value).__name__}; it must be one of {known}")
-    if abs(number := operator.index(value)) >= 10**DIGITS_MAX:
+def _encode_date(_name: str, value: date) -> bytes:
+    return f"d:{date.isoformat(value)}#".encode()
+
+
+def _encode_bool(_name: str, value: bool) -> bytes:
+    return b"b:%d#" % value
+
+
+def _encode_float(name: str, value: float) -> bytes:
+    if not math.isfinite(value):
+        raise InvalidArgument(f"{name} must be a finite number")
+    bits = int.from_bytes(struct.pack(">d", value or 0.0))
+    return b"f:%016x#" % (bits ^ (_ALL_BITS if bits & _SIGN_BIT else _SIGN_BIT))
+
+
+def _encode_int(name: str, value: SupportsIndex) -> bytes:
+    number = operator.index(value)
+    if abs(number) >= _TOO_LARGE:
         raise InvalidArgument(f"{name} has too many digits; the limit is {DIGITS_MAX}")
-    digits = str(abs(number))
     if number < 0:
-        return f"i:{chr(ord('Z') + 1 - len(digits))}{digits.translate(NINES_COMPLEMENT)}"
-    return f"i:{chr(ord('a') - 1 + len(digits))}{digits}"
+        text = str(-number).translate(NINES_COMPLEMENT)
+        return b"i:%c%b#" % (_BEFORE_NEGATIVE_LENGTHS - len(text), text.encode())
+    digits = b"%d" % number
+    return b"i:%c%b#" % (_BEFORE_LENGTHS + len(digits), digits)
+
+
+Encoder = Callable[[str, Any], bytes]
+"""Takes the value's name for errors, and the value."""
+ENCODERS: Final[dict[type, Encoder]] = {  # a subclass comes before its base
+    str: _encode_text,
+    bytes: _encode_bytes,
+    bytearray: _encode_bytes,
+    memoryview: _encode_bytes,
+    UUID: _encode_uuid,
+    datetime: _encode_datetime,
+    date: _encode_date,
+    bool: _encode_bool,
+    float: _encode_float,
+    int: _encode_int,
+}
+
+
+def _inherited_encoder(name: str, value: object) -> Encoder:
+    for kind, encode in ENCODERS.items():
+        if isinstance(value, kind):
+            return encode
+    if isinstance(value, SupportsIndex):
+        return _encode_int
+    raise InvalidArgument(f"{name} is of type {type(value).__name__}; it must be one of {', '.join(_KEY_TYPE_NAMES)}")

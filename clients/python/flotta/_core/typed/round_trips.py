@@ -11,12 +11,14 @@ import sys
 from collections import deque
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import fields, is_dataclass
-from datetime import date, datetime, time
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from enum import Enum
 from functools import cached_property, lru_cache
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
-_SCALARS = frozenset({str, int, float, bool, bytes, date, type(None)})
+_SCALARS = frozenset({str, int, float, bool, bytes, date, timedelta, Decimal, UUID, type(None)})
 _MISSING = object()
 UNDECLARED: Final = object()
 """The `after` of a change whose path ends in a name that is no field of the model `before`."""
@@ -60,6 +62,11 @@ def class_of(value: Any) -> Any:
 
 def first_change(before: Any, after: Any) -> Change | None:
     kind: type = type(before)
+    if kind is type(after):  # shortcuts for the most common parts
+        if kind in _SCALARS and before == after:
+            return None
+        if kind is datetime and before.tzinfo is not after.tzinfo and before == after:
+            return None
     if (names := field_names(kind)) is not None:
         if kind is not type(after) and class_of(before) is not class_of(after):
             return Change(before, after)
