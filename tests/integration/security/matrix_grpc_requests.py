@@ -304,7 +304,7 @@ async def _indexes(cluster: MatrixCluster, method: str, variant: str) -> Fields 
         return {"table": TABLE, "index": index, "rows": [{"key": b"ann", "value": b"{}"}]}
     table = await cluster.new_table() if method == "Drop" else TABLE
     await cluster.index_id(table)
-    if method in ("Query", "QueryExtended", "QueryFrom"):
+    if method.startswith("Query"):
         snapshot = await _snapshot(cluster, "Scan", "") if variant else {}
         return {**snapshot, "table": table, "index": INDEX["name"], "scan": {}}
     return {"table": table, "name": INDEX["name"]} if method == "Drop" else GrpcRequest([{"table": table}], b"$created")

@@ -24,6 +24,7 @@ from flotta_runtime.checks.requests import check_context
 
 from flotta_gateway.core.index_positions import add_heads, extract
 from flotta_gateway.core.missing import MissingIndex
+from flotta_gateway.core.text_queries import parse_query
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import CoordinatorProxy, checked
 from flotta_gateway.faces.flotta.scans import page
@@ -119,6 +120,16 @@ class IndexQueriesService(IndexQueriesServicer):
             except InvalidArgument as error:
                 return ScanResponse(status=self._gateway.refusal(error, context, table))
         return response
+
+    async def QueryText(self, request: pb.TextQueryRequest, context: Any) -> ScanResponse:
+        table = checked(request.table or DEFAULT_TABLE)
+        try:
+            index = await self._ready_index(table, request.index, self._gateway.deadline_ms(context))
+            query = parse_query(request, index)
+            set_range(query, index, index.SerializeToString())
+        except ServiceError as error:
+            return ScanResponse(status=self._gateway.refusal(error, context, table))
+        return await page(self._gateway, query.scan, context, table, query=query, index_id=index.id)
 
     async def QueryExtended(self, request: pb.QueryRequest, context: Any) -> ScanResponse:
         return await self.Query(request, context)
