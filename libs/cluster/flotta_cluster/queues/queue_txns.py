@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from flotta_proto.flotta.queues_pb2 import Marker
-from flotta_proto.flotta.txn_pb2 import Compare, Txn
+from flotta_proto.flotta.txn_pb2 import Compare, PutUnlessStep, Step, Txn
 
 from flotta_cluster.queue_rows import (
     ERROR_BYTES_MAX,
@@ -105,6 +105,21 @@ def duplicate_txn(enqueue: Txn) -> Txn:
     _delete_unchanged(txn, body.put.key, 0)
     txn.compares.add(key=dedup.put.key, target=Compare.EXISTS)
     return txn
+
+
+def with_optional_jobs(txn: Txn, enqueues: Iterable[Txn]) -> Txn:
+    """A copy in which a taken deduplication key skips the puts of its job, and is no conflict. `enqueues` are parts of
+    `txn`, with one job each."""
+    changed = Txn()
+    dedup_rows: dict[bytes, bytes] = {}  # by the key of each row of a job
+    for enqueue in enqueues:
+        body, *_, dedup = enqueue.success
+        dedup_rows.update((step.put.key, dedup.put.key) for step in enqueue.success)
+        # This always holds. As the first compare, it lets the queue's shard decide, which then takes no locks.
+        changed.compares.add(key=body.put.key, target=Compare.VERSION)
+    changed.compares.extend(compare for compare in txn.compares if compare.key not in dedup_rows)
+    changed.success.extend(_unless(step, dedup_rows.get(step.put.key)) for step in txn.success)
+    return changed
 
 
 def postpone_dedup(keys: QueueKeys, enqueue: Txn) -> tuple[Txn, UnmergedJob]:
@@ -288,6 +303,13 @@ def _lasting_fields(marker: Marker) -> Marker:
 
 def _queued(keys: QueueKeys, job_id: str, marker: Marker) -> NextMarker:
     return NextMarker(keys.waiting(job_id) if marker.delay_ms else keys.ready(job_id), marker.SerializeToString())
+
+
+def _unless(step: Step, unless_key: bytes | None) -> Step:
+    if unless_key is None:
+        return step
+    put = step.put
+    return Step(put_unless=PutUnlessStep(key=put.key, value=put.value, ttl_ms=put.ttl_ms, unless_key=unless_key))
 
 
 def _put(txn: Txn, key: bytes, value: bytes, ttl_ms: int = 0) -> None:

@@ -33,6 +33,7 @@ from flotta_cluster.queues.queue_txns import (
     grouped_txn,
     move_txn,
     postpone_dedup,
+    with_optional_jobs,
     without_traceparent,
 )
 from flotta_proto.flotta.txn_pb2 import Txn
@@ -47,7 +48,6 @@ from flotta._async.queues.queues import AsyncQueue, calls_of, new_job, spec_of
 from flotta._core.queues.job_lease import JobHold
 from flotta._core.queues.queue_spec import QueueSpec, checked_group
 from flotta._core.requests.attempts import Attempts
-from flotta._core.transactions.extended_puts import with_optional_jobs
 from flotta._core.transactions.txn_accesses import Place, RunAccesses
 from flotta._observers.observed_jobs import observe_enqueue
 from flotta.errors import FlottaError, InvalidArgumentError
