@@ -28,8 +28,6 @@ const LANE: Lane = Lane {
     ids_until_ms: 500,
     no_untimed_ids_at: None,
     promoted_ms: 100,
-    takes_txns: true,
-    takes_extended_puts: true,
     takes_parts: true,
     has_unique_index: false,
     strict_indexes: Vec::new(),

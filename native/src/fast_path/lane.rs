@@ -24,10 +24,6 @@ pub struct Lane {
     pub no_untimed_ids_at: Option<u64>,
     /// When the table stopped being a mirror. Python checks request ids with an earlier time.
     pub promoted_ms: u64,
-    /// Whether all replicas know the entries of transactions.
-    pub takes_txns: bool,
-    /// Likewise for the steps `rewrite` and `put_unless`.
-    pub takes_extended_puts: bool,
     /// Whether Python would log any valid step of a two-phase commit as it is.
     pub takes_parts: bool,
     /// A unique index may refuse any put, so none is answered before it is applied.
@@ -41,13 +37,6 @@ pub struct Lane {
     pub stamp_ms: u64,
     pub value_bytes_max: usize,
     pub opened_us: u64,
-}
-
-impl Lane {
-    /// Queries in transactions have a lower release level than extended puts.
-    pub fn takes_queries(&self) -> bool {
-        self.takes_extended_puts
-    }
 }
 
 pub fn fits_indexes(strict_indexes: &[Arc<CurrentEncoder>], key: &[u8], value: &[u8]) -> bool {

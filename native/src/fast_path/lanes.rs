@@ -239,8 +239,6 @@ mod tests {
             ids_until_ms: 0,
             no_untimed_ids_at: None,
             promoted_ms: 0,
-            takes_txns: true,
-            takes_extended_puts: true,
             takes_parts: true,
             has_unique_index: false,
             strict_indexes: Vec::new(),

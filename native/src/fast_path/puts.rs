@@ -110,10 +110,7 @@ impl<'a> Put<'a> {
         if !lane.reserved_keys.is_empty() && (self.ticket != 0 || !is_free(&self.key)) {
             return false;
         }
-        let txn_fits = |txn: CheckedTxn<'_>| {
-            let knows_steps = lane.takes_extended_puts || !txn.has_extended_puts;
-            lane.takes_txns && knows_steps && txn.is_simple() && txn.keys.iter().all(is_free)
-        };
+        let txn_fits = |txn: CheckedTxn<'_>| txn.is_simple() && txn.keys.iter().all(is_free);
         let part_fits = |part: Part<'_>| {
             let is_for_lane = lane.takes_parts && part.group == lane.group;
             is_for_lane && simple_part(part.txn, lane.value_bytes_max).is_some_and(txn_fits)
@@ -123,9 +120,8 @@ impl<'a> Put<'a> {
             kind::PREPARE => Part::of_prepare(self.value).is_some_and(part_fits),
             kind::DECIDE => Decide::read(self.value)
                 .is_some_and(|decide| decide.queries.is_empty() && part_fits(decide.part)),
-            kind::DECIDE_QUERIED => Decide::read(self.value).is_some_and(|decide| {
-                lane.takes_queries() && !decide.queries.is_empty() && part_fits(decide.part)
-            }),
+            kind::DECIDE_QUERIED => Decide::read(self.value)
+                .is_some_and(|decide| !decide.queries.is_empty() && part_fits(decide.part)),
             kind::FINISH => lane.takes_parts && read_finish(self.value).is_some(),
             kind => self.options.check(kind == kind::DELETE, self.value.len(), lane.value_bytes_max).is_ok(),
         }

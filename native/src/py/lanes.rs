@@ -48,8 +48,8 @@ impl FastPathLanes {
     }
 
     #[pyo3(signature = (
-        shard_id, group, *, epoch, applied, unlocked, revision_base, group_ms, ids_until_ms, promoted_ms, takes_txns,
-        time_ms, stamp_ms, value_bytes_max, takes_parts=false, has_unique_index=false, takes_extended_puts=false,
+        shard_id, group, *, epoch, applied, unlocked, revision_base, group_ms, ids_until_ms, promoted_ms,
+        time_ms, stamp_ms, value_bytes_max, takes_parts=false, has_unique_index=false,
         strict_indexes=Vec::new(), shard_index=0, shard_count=0, has_tags=false, reserved_keys=BTreeSet::new(),
         no_untimed_ids_at=None, now_us=None
     ))]
@@ -65,13 +65,11 @@ impl FastPathLanes {
         group_ms: u64,
         ids_until_ms: u64,
         promoted_ms: u64,
-        takes_txns: bool,
         time_ms: u64,
         stamp_ms: u64,
         value_bytes_max: usize,
         takes_parts: bool,
         has_unique_index: bool,
-        takes_extended_puts: bool,
         strict_indexes: Vec<PyRef<'_, IndexEncoder>>,
         shard_index: u64,
         shard_count: u64,
@@ -96,8 +94,6 @@ impl FastPathLanes {
             ids_until_ms,
             no_untimed_ids_at,
             promoted_ms,
-            takes_txns,
-            takes_extended_puts,
             takes_parts,
             has_unique_index,
             strict_indexes,

@@ -87,13 +87,11 @@ class Node:
                 self.undecided.update(zip(indexes, OperationFrame.FromString(frame).operations, strict=True))
         return self.applies[:count]
 
-    def open_lane(self, ids_until_ms: int = 0, *, promoted_ms: int = 0, takes_txns: bool = True, **more: Any) -> None:
+    def open_lane(self, ids_until_ms: int = 0, *, promoted_ms: int = 0, **more: Any) -> None:
         last = self.host.status()[0].last_index
         times = {"group_ms": GROUP_MS, "time_ms": GROUP_MS + 3, "stamp_ms": GROUP_MS + 5, "ids_until_ms": ids_until_ms}
         state: Any = {"epoch": 1, "applied": last, "revision_base": 100, "promoted_ms": promoted_ms, **times}
-        self.puts.open_lane(
-            "s", GROUP, unlocked=last, takes_txns=takes_txns, **state, **{"value_bytes_max": 64, **more}
-        )
+        self.puts.open_lane("s", GROUP, unlocked=last, **state, **{"value_bytes_max": 64, **more})
 
     def send(self, *operations: Operation) -> None:
         frame = OperationFrame(operations=operations).SerializeToString()
@@ -248,9 +246,6 @@ def test_writes_that_python_may_refuse_are_left_to_it(node: Node) -> None:
     ]
     node.send(*writes)
     assert node.handed_on() == writes
-    node.open_lane(takes_txns=False)
-    node.send(txn := write(TXN, 10, value=simple_txn()))
-    assert node.handed_on() == [txn], "a replica may not know its entry"
     node.open_lane(value_bytes_max=NUMBER_BYTES_MAX - 1)
     node.send(increment := write(TXN, 11, value=INCREMENT))
     assert node.handed_on() == [increment], "the sum may be too long"
@@ -281,13 +276,10 @@ def test_commit_steps_are_logged_identically_and_lock_their_keys(node: Node) -> 
 
 
 @pytest.mark.parametrize("extended", [{"rewrite": {"key": b"k"}}, {"put_unless": {"key": b"k", "unless_key": b"k"}}])
-def test_extended_puts_get_their_own_commands_once_all_replicas_know_them(node: Node, extended: Any) -> None:
+def test_extended_puts_get_their_own_commands(node: Node, extended: Any) -> None:
     txn = Txn(success=[extended])
     writes = [write(TXN, 1, value=txn.SerializeToString()), step(PREPARE, 2, txn=txn), step(DECIDE, 3, txn=txn)]
     node.open_lane(takes_parts=True)
-    node.send(*writes)
-    assert node.handed_on() == writes
-    node.open_lane(takes_parts=True, takes_extended_puts=True)
     node.send(*writes)
     encoders = [
         lambda stamp_ms, value: txn_payload(stamp_ms, 1, b"k", "", value, version=2),
@@ -329,7 +321,7 @@ def test_early_answer_to_a_transaction_equals_the_reply_of_python(node, keys, re
 
 
 def test_transactions_that_may_have_another_result_are_undecided(node: Node) -> None:
-    node.open_lane(shard_index=0, shard_count=2, has_tags=True, takes_extended_puts=True)
+    node.open_lane(shard_index=0, shard_count=2, has_tags=True)
     uncertain = [
         put_txn(2, "{a}1", NEW_ID),  # a retry
         put_txn(3, "{a}1", "of no time"),
@@ -388,12 +380,9 @@ def queried(call: int, *queries: Any, **changed: Any) -> Operation:
     return write(DECIDE_QUERIED, call, value=step(DECIDE, call, queries=queries, **changed).value)
 
 
-def test_decides_with_queries_are_logged_identically_once_all_replicas_know_them(node: Node) -> None:
+def test_decides_with_queries_are_logged_identically(node: Node) -> None:
     steps = [queried(1, QUERY), queried(2, QUERY, txn={"success": [{"rewrite": {"key": b"k"}}]})]
     node.open_lane(takes_parts=True)
-    node.send(*steps)
-    assert node.handed_on() == steps
-    node.open_lane(takes_parts=True, takes_extended_puts=True)
     invalid = [
         queried(3),
         step(DECIDE, 4, queries=[QUERY]),

@@ -126,8 +126,6 @@ class FastPathControl:
             group_ms=machine.group_time_ms(),
             ids_until_ms=max(ids_until_ms, promoted_ms),
             promoted_ms=promoted_ms,
-            takes_txns=True,
-            takes_extended_puts=True,
             takes_parts=gate.lane.takes_parts,
             has_unique_index=gate.lane.has_unique_index,
             time_ms=stamps.now_ms,

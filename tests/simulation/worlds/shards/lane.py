@@ -71,7 +71,6 @@ class Lane:
             group_ms=machine.group_time_ms(),
             ids_until_ms=self._brought_ids.until_ms(group, state.epoch, machine),
             promoted_ms=0,
-            takes_txns=False,
             time_ms=stamp_ms,
             stamp_ms=stamp_ms,
             value_bytes_max=VALUE_BYTES_MAX,
