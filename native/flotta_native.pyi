@@ -1058,6 +1058,34 @@ class Quota:
         """Count keys that a watch sends. They never refuse a request."""
 
 @final
+class CommitAttempt:
+    """One attempt at a two-phase commit, without I/O. Send its `requests` and call `replied`, until there are none."""
+
+    def __new__(
+        cls,
+        identity: bytes,
+        request: bytes,
+        request_id: str,
+        parts: Sequence[tuple[bytes, int, bytes, bytes, Sequence[bytes]]],
+        has_conflict: bool,
+    ) -> CommitAttempt:
+        """An attempt with this serialised `Attempt`, at a checked request in protobuf's deterministic encoding.
+
+        Each part has the `request_head` of its route, its Raft group, key, `Txn` and `IndexCompare`s. The first is the
+        home's. `has_conflict`: the request must not commit."""
+    def requests(self) -> list[tuple[bytes, int, str, bytes]]:
+        """The shard id, kind, request id and value of each request of the present stage."""
+    def replied(self, replies: Sequence[bytes | None], may_decide: bool) -> None:
+        """Take the serialised `Reply` to each request: TIMEOUT if its effect is unknown, or None if it has none. Unless
+        `may_decide`, prepared parts are aborted."""
+    def result(self) -> int | None:
+        """0: committed; 1: conflict; 2: aborted; 3: unknown; None: not decided yet. Requests may still follow."""
+    def may_hold_locks(self) -> bool:
+        """Whether a part is yet to be prepared or finished."""
+    def ask_home(self, names_request: bool) -> None:
+        """Make the next request a decide that cannot commit, whose verdict ends the attempt."""
+
+@final
 class FastPathRouter:
     """Answers gets, writes, batches and transactions of a gateway without Python. It sends them to the leaders of their
     shards by the links of a hub. Calls that it cannot finish come from `RpcServer.poll`, with the attempts so far.
@@ -1111,6 +1139,10 @@ class FastPathRouter:
         ready ones by name, each with its id, the paths and types of its fields, and its serialised definition."""
     def set_map_version(self, version: int) -> None:
         """Call this before `set_table` gets routes of that map."""
+    def divide(self, request: bytes) -> list[tuple[str, bytes, bytes, bytes, list[bytes]]] | None:
+        """The parts of a checked `CrossShardRequest`, the home's first. Each has its table, shard id, first key, `Txn`
+        and `IndexCompare`s. The compare of a range goes to the shard of its start. None: the map lacks a table or a
+        shard."""
     def set_home(self, group: int, fence: int, nonce: int) -> None:
         """Make the first attempt at simple transactions across shards that this group decides. `nonce`: 64 random bits
         for attempt ids. If the attempt ends without a result, Python gets the call. It comes with an attempt only if it

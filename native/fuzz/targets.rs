@@ -35,6 +35,7 @@ pub mod tls_files;
 mod host_options;
 
 use bytes::{Bytes, BytesMut};
+use flotta_native::fast_path::commit_parts::divide;
 use flotta_native::fast_path::commit_request::CommitRequest;
 use flotta_native::fast_path::puts::Put;
 use flotta_native::fast_path::request::{read, Limits, Method, Request};
@@ -258,17 +259,14 @@ pub fn cross_shard(input: &[u8]) {
     assert!(steps.iter().filter(|is_read| **is_read).count() <= 1);
     let limits = Limits { value_bytes_max: 1 << 10, items_max: 8, batch_bytes_max: 0, has_spans: false };
     let Some(request) = CommitRequest::read(input, limits) else { return };
-    let tables = request.tables.iter().map(|(name, _)| {
+    let tables = request.tables.iter().map(|table| {
         let routes = vec![Default::default(), Default::default()];
-        let writable_id = Some("t1".into());
-        ((*name).into(), Table { routes, places: vec![0, 1], writable_id, ..Table::default() })
+        let name = String::from_utf8_lossy(table.name()).into();
+        (name, Table { routes, places: vec![0, 1], ..Table::default() })
     });
-    let Some((parts, _)) = request.divide(&tables.collect()) else {
-        assert!(!request.queries.is_empty() || request.shared_shards.is_some(), "every key has a route");
-        return;
-    };
+    let parts = divide(input, &tables.collect()).expect("every key has a route");
     let divided: usize = parts.iter().map(|part| part.txn.len()).sum();
-    assert_eq!(divided, request.tables.iter().map(|(_, txn)| txn.len()).sum::<usize>());
+    assert_eq!(divided, request.tables.iter().map(|table| table.txn().len()).sum::<usize>());
 }
 
 /// What a client of the RPC server sends passes `Frames`, in two pieces cut where the first two bytes say. However it

@@ -29,7 +29,6 @@ TYPES = {
     "compare": "flotta.txn.v1.Compare",
     "consistency": "kvdb.gateway.Consistency",
     "cross_request": "flotta.txn.v1.CrossShardRequest",
-    "cross_table": "flotta.txn.v1.CrossShardRequest.Table",
     "database_round": "flotta.database.v1.Round",
     "decide": "flotta.crossshard.v1.Decide",
     "delete_request": "kvdb.gateway.DeleteRequest",

@@ -1,7 +1,7 @@
 """The Raft host never answers a put early if its key was locked in an earlier term, whose locks it did not record."""
 
 from flotta_cluster.hashing import shard_index
-from flotta_gateway.cross_shard.commit import _Commit
+from flotta_gateway.cross_shard.attempt_driver import AttemptDriver
 from flotta_proto.flotta.txn_pb2 import CrossShardRequest
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, Status
@@ -14,7 +14,7 @@ KEYS = [[key for key in (b"k%d" % number for number in range(20)) if shard_index
 
 
 def test_a_put_waits_for_a_part_of_an_earlier_term(monkeypatch):
-    monkeypatch.setattr(_Commit, "_finish", lambda *_: None)
+    monkeypatch.setattr(AttemptDriver, "_finish", lambda *_: None)
     monkeypatch.setattr(recovery, "ASK_AFTER_MS", 60_000)
     home, (locked, free) = KEYS[0][0], KEYS[1][:2]
     with small_cluster(shards=2) as cluster:

@@ -3,8 +3,8 @@
 
 use super::input::{items, split_fields};
 use bytes::Bytes;
-use flotta_native::fast_path::commit_attempt::Home;
 use flotta_native::fast_path::request::Limits;
+use flotta_native::fast_path::router::commits::Home;
 use flotta_native::fast_path::router::{Arrival, Bounds, Done, Router, DEFAULT_TABLE};
 use flotta_native::fast_path::routes::{Route, Table};
 use flotta_native::proto::{bytes_in, bytes_of, number_in};

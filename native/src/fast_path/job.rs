@@ -1,11 +1,11 @@
 //! A call that the router has taken: its requests, the outcome of each, and the response.
 
-use super::commit_attempt::Commit;
 use super::delivery::Delivery;
 use super::quota::Meter;
 use super::reply::Reply;
 use super::request::Kind;
 use super::routed_page::RoutedPage;
+use super::router::commits::Commit;
 use super::routes::Route;
 use crate::proto::{put_head, varint_len, PREFIX_BYTES};
 use crate::schema::batch_response;

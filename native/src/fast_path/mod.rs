@@ -8,8 +8,8 @@
 //! - `permissions`, `quota` and `rates` admit it. `counts` and `callers` record its metrics.
 //! - `routes` finds its shards, and `links` batches the requests for each node.
 //! - `job` tracks the `delivery` of each, and `reply` turns their replies into the response.
-//! - For a transaction across shards, `commit_request` splits it by shard, and `commit_attempt` runs two-phase commit.
-//!   A transaction with `commit_queries` goes the same way, if it has one shard.
+//! - For a transaction across shards, `commit_request` selects it, `commit_parts` divides it, and `commit_attempt`
+//!   runs two-phase commit. Python's attempts use the last two as well.
 //!
 //! At a storage node, `lanes` takes `gets`, and `puts` that fit their shard's `lane`, out of the gateways' frames.
 //! `host` passes them to Raft:
@@ -26,8 +26,7 @@
 pub mod answers;
 pub mod callers;
 pub mod commit_attempt;
-pub mod commit_part;
-pub mod commit_queries;
+pub mod commit_parts;
 pub mod commit_request;
 pub mod context;
 pub mod counts;

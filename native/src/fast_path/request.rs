@@ -39,7 +39,9 @@ pub enum Kind {
     ReadTxn = kind::READ_TXN,
     /// The steps of a transaction across shards.
     Prepare = kind::PREPARE,
+    PrepareQueried = kind::PREPARE_QUERIED,
     Decide = kind::DECIDE,
+    DecideKeyed = kind::DECIDE_KEYED,
     DecideQueried = kind::DECIDE_QUERIED,
     Finish = kind::FINISH,
 }

@@ -9,7 +9,6 @@
 //! of the router have odd numbers and those of Python even ones, so the number in a reply identifies which of them
 //! waits for it. The open calls and their bytes are bounded.
 
-use super::commit_attempt::Home;
 use super::counts::{Counts, Times};
 use super::delivery::Delivery;
 use super::job::{CallAttempts, Job, Owner, Part, Work};
@@ -27,6 +26,7 @@ use super::routes::Table;
 use crate::proto::{number_in, Fields, Value, PREFIX_BYTES};
 use crate::schema::{reply, reply_frame, scan_response};
 use bytes::Bytes;
+use commits::Home;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
@@ -89,7 +89,7 @@ pub struct Router<T> {
     pub permissions: Permissions,
     pub rates: Rates,
     pub pages: Pages,
-    tables: HashMap<Box<str>, Table>,
+    pub tables: HashMap<Box<str>, Table>,
     /// No table has routes of a later map.
     pub map_version: u64,
     /// By Raft group.
@@ -505,7 +505,7 @@ fn number_of(reply: &[u8]) -> u64 {
     found.unwrap_or(0)
 }
 
-mod commits;
+pub mod commits;
 mod scans;
 mod setup;
 #[cfg(test)]

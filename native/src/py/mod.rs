@@ -10,6 +10,7 @@ mod block_counter;
 mod block_counts;
 mod changes;
 mod checks;
+mod commit;
 mod direct_reads;
 mod disk;
 mod hash;
@@ -160,6 +161,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<admission::Admission>()?;
     module.add_class::<quota::Quota>()?;
     module.add_class::<router::FastPathRouter>()?;
+    module.add_class::<commit::CommitAttempt>()?;
     module.add_class::<lanes::FastPathLanes>()?;
     module.add_class::<direct_reads::DirectReads>()?;
     module.add_class::<host::RaftHost>()

@@ -4,12 +4,13 @@
 use super::link::LinkHub;
 use super::quota::Quota;
 use crate::fast_path::callers::Counted;
-use crate::fast_path::commit_attempt::Home;
+use crate::fast_path::commit_parts::divide;
 use crate::fast_path::context::Caller;
 use crate::fast_path::delivery::Delivery;
 use crate::fast_path::job::CallAttempts;
 use crate::fast_path::quota::Meter;
 use crate::fast_path::request::{Kind, Limits};
+use crate::fast_path::router::commits::Home;
 use crate::fast_path::router::{Arrival, Bounds, Done};
 use crate::fast_path::routes::{Indexes, Route, Table};
 use crate::fast_path::scan_request::PageLimits;
@@ -30,6 +31,8 @@ pub struct FastPathRouter {
 /// The beginning of each request, the leader's address or "", those of all replicas, the table's number of shards,
 /// and the Raft group.
 type PyRoute<'py> = (Bound<'py, PyBytes>, String, Vec<String>, u64, u64);
+/// The table, shard id, key, transaction and queries of a part.
+type PyPart = (String, Vec<u8>, Vec<u8>, Vec<u8>, Vec<Vec<u8>>);
 /// For tests: the call, and either its response or the attempts so far. In a gateway, responses go to the clients
 /// without Python, which gets only the calls that the router cannot finish.
 type PyDone<'py> = (u64, Option<Bound<'py, PyBytes>>, Option<Bound<'py, PyTuple>>);
@@ -140,6 +143,14 @@ impl FastPathRouter {
 
     fn set_map_version(&self, version: u64) {
         self.driver.lock().map_version = version;
+    }
+
+    fn divide(&self, request: &[u8]) -> Option<Vec<PyPart>> {
+        let parts = divide(request, &self.driver.lock().tables)?.into_iter().map(|part| {
+            let queries = part.queries.into_iter().map(|query| query.0).collect();
+            (part.table.into(), part.route.shard_id().into(), part.key, part.txn, queries)
+        });
+        Some(parts.collect())
     }
 
     fn set_home(&self, group: u64, fence: u64, nonce: u64) {

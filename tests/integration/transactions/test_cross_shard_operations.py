@@ -5,7 +5,7 @@ import os
 
 import pytest
 from flotta import OutcomeUnknownError, UnavailableError
-from flotta_gateway.cross_shard.commit import _Commit
+from flotta_gateway.cross_shard.attempt_driver import AttemptDriver
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
@@ -67,13 +67,13 @@ async def test_status_names_blocked_keys_and_unsafe_recovery_of_the_home_unlocks
         results.append(await flotta(cluster, "recover", "--unsafe", "shard-0", "--wait", stdin="shard-0\n"))
         return results[-1].exit_code == 0
 
-    prepare, results = _Commit._prepare, []
+    prepare, results = AttemptDriver._prepare, []
     await cluster.create(1, 2)
     await cluster.client.create_table("orders", replicas=1)
     orders, part = cluster.client.table("orders"), await shard_of_orders(cluster)
     (lost,) = set(cluster.nodes) - set(part["replicas"])
     monkeypatch.setattr("flotta_storage.cross_shard.recovery.REPORT_AFTER_MS", 500)
-    monkeypatch.setattr(_Commit, "_prepare", stop_after_prepare)
+    monkeypatch.setattr(AttemptDriver, "_prepare", stop_after_prepare)
     with pytest.raises((OutcomeUnknownError, UnavailableError)):
         await cluster.client.transact(pay, timeout_ms=2_000)
 

@@ -17,7 +17,8 @@ from flotta import (
 from flotta._sync.commits.transactions import COMMIT
 from flotta_cluster.errors import InvalidArgument, Unauthenticated
 from flotta_gateway.app import start as start_gateway
-from flotta_gateway.cross_shard.commit import CrossShardCommits, _Commit
+from flotta_gateway.cross_shard.attempt_driver import AttemptDriver
+from flotta_gateway.cross_shard.commit import CrossShardCommits
 from flotta_gateway.dispatch.permissions import Permissions
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta.storage_pb2 import DECIDE, PREPARE, Reply
@@ -197,8 +198,8 @@ def test_a_live_copy_waits_for_a_row_whose_version_it_has_passed(served, client,
         versions.append(await served[1].client.put("e", "between the prepare and the finish"))
         return verdicts
 
-    prepare, versions, resumed = _Commit._prepare, [], threading.Event()
-    monkeypatch.setattr(_Commit, "_prepare", prepare_then_put)
+    prepare, versions, resumed = AttemptDriver._prepare, [], threading.Event()
+    monkeypatch.setattr(AttemptDriver, "_prepare", prepare_then_put)
     with client.live() as copy:
         copy.wait_for(client.get("a").version, "a")  # from before the copy was loaded
         copy.on_change(lambda change: change.rows[0][0] != b"e" or resumed.wait())
@@ -245,14 +246,14 @@ def test_unresolvable_lost_attempt_leaves_time_for_the_retry(client, monkeypatch
             return Reply(call=request.call, code="TIMEOUT")
         return done(request, *arguments, **fields)
 
-    async def stay_silent(commit, home, attempt, until_ms=0, **options):
-        spare_ms.append(commit._deadline_ms - (until_ms or commit._deadline_ms))
-        return await decline(commit, home, attempt, 1, **options)  # a deadline that has passed
+    async def stay_silent(driver, attempt, until_ms=0, **options):
+        spare_ms.append(driver._sender.deadline_ms - (until_ms or driver._sender.deadline_ms))
+        return await ask_home(driver, attempt, 1, **options)  # a deadline that has passed
 
-    done, decline, spare_ms = replies.done, _Commit._decline, []
+    done, ask_home, spare_ms = replies.done, AttemptDriver._ask_home, []
     client.transact(transfer("a", "b"))
     monkeypatch.setattr(replies, "done", lose_the_verdict)
-    monkeypatch.setattr(_Commit, "_decline", stay_silent)
+    monkeypatch.setattr(AttemptDriver, "_ask_home", stay_silent)
     client.transact(transfer("a", "b"))
     assert len(spare_ms) == 1 and spare_ms[0] > 0 and balances(client, "ab") == [98, 102]
 
@@ -266,7 +267,7 @@ def test_commit_timeout_includes_the_router_attempt(client, monkeypatch):
     def begin_an_hour_later(port, unary):
         begin(port, (*unary[:6], *[(age_ms + 3_600_000, attempts) for age_ms, attempts in unary[6:]]))
 
-    async def note_the_deadline(commits, request, deadline_ms, home_in_doubt, client, *, is_counted):
+    async def note_the_deadline(commits, request, deadline_ms, home_in_doubt, client, **_):
         is_over.append(deadline_ms < commits._routing.clock.monotonic_ms())
         raise InvalidArgument("noted")
 

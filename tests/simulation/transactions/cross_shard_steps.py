@@ -165,5 +165,5 @@ def keep_parts_open(monkeypatch):
     async def unanswered(recovery, request):
         return cross.ResolveResponse()
 
-    monkeypatch.setattr("flotta_gateway.cross_shard.commit._Commit._finish", lambda *_: None)
+    monkeypatch.setattr("flotta_gateway.cross_shard.attempt_driver.AttemptDriver._finish", lambda *_: None)
     monkeypatch.setattr(PartRecovery, "resolve", unanswered)

@@ -7,8 +7,7 @@ use super::super::rates::Rates;
 use super::super::request::Method;
 use super::super::routed_page::Pages;
 use super::super::routes::Table;
-use super::{Bounds, Router};
-use crate::fast_path::commit_attempt::Home;
+use super::{Bounds, Home, Router};
 use crate::fast_path::permissions::Permissions;
 use std::collections::{HashMap, HashSet};
 

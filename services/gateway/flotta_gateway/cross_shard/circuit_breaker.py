@@ -10,11 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Final
 
 from flotta_cluster.errors import (
     Unavailable,
 )
 from flotta_cluster.retry import Failure
+from flotta_proto.flotta.cross_shard_pb2 import Decision, Finish
 from flotta_proto.flotta.storage_pb2 import (
     FINISH,
 )
@@ -22,7 +24,6 @@ from flotta_runtime.rpc.turn_service import park_call
 
 from flotta_gateway.cross_shard.part_calls import (
     not_written,
-    ordered_abort,
 )
 from flotta_gateway.cross_shard.part_sender import PartSender
 from flotta_gateway.cross_shard.parts import (
@@ -30,6 +31,8 @@ from flotta_gateway.cross_shard.parts import (
 )
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed
+
+_PROBE: Final = Finish(decision=Decision())
 
 
 class CircuitBreaker:
@@ -50,7 +53,7 @@ class CircuitBreaker:
             if not suspects:
                 return True
             park_call()
-            answers = await self._sender.ask(FINISH, [(part, ordered_abort(b"")) for part in suspects])
+            answers = await self._sender.ask(FINISH, [(part, _PROBE) for part in suspects])
             for part, answer in zip(suspects, answers, strict=True):
                 if self._sender.is_gone(part):
                     return False

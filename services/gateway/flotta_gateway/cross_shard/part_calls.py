@@ -13,8 +13,6 @@ from flotta_cluster.permissions import Right
 from flotta_cluster.requests.node_requests import add_trace
 from flotta_cluster.retry import MAY_HAVE_HAPPENED, Failure, Fate
 from flotta_cluster.shard_map import Route, ShardMap
-from flotta_proto.flotta import cross_shard_pb2 as pb
-from flotta_proto.flotta.cross_shard_pb2 import Verdict
 from flotta_proto.flotta.storage_pb2 import (
     DECIDE,
     DECIDE_KEYED,
@@ -24,11 +22,9 @@ from flotta_proto.flotta.storage_pb2 import (
     PREPARE_QUERIED,
     READ_TXN,
     Operation,
-    OperationKind,
     Reply,
 )
 from flotta_proto.kvdb.gateway_pb2 import RequestContext, Status
-from google.protobuf.message import Message
 
 from flotta_gateway.cross_shard.parts import (
     ShardPart,
@@ -36,8 +32,10 @@ from flotta_gateway.cross_shard.parts import (
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import NodeCall
 
+PREPARES: Final = (PREPARE, PREPARE_QUERIED)
+DECIDES: Final = (DECIDE, DECIDE_KEYED, DECIDE_QUERIED)
 # They wait for a lock only briefly, if at all, so a shard that is up answers them.
-_STEPS: Final = (PREPARE, PREPARE_QUERIED, DECIDE, DECIDE_KEYED, DECIDE_QUERIED, FINISH)
+_STEPS: Final = (*PREPARES, *DECIDES, FINISH)
 NO_LEADER: Final = (KvCode.UNAVAILABLE, KvCode.NOT_LEADER, KvCode.SHARD_MOVED)
 UNREACHED: Final = (*NO_LEADER, KvCode.TIMEOUT)
 
@@ -93,32 +91,6 @@ class PartCall(NodeCall):
     def _note_health(self, answer: Reply | Failure) -> None:
         if self.kind in _STEPS and (isinstance(answer, Reply) or answer.code in UNREACHED):
             self._dispatcher.set_suspect(self.part.group, isinstance(answer, Failure) and not answer.locked)
-
-
-def operation_of(kind: OperationKind.ValueType, part: ShardPart, message: Message) -> Operation:
-    request_id = message.request_id.decode() if isinstance(message, pb.Decide) else ""
-    kind = _exact_kind(kind, message)
-    return Operation(kind=kind, key=part.key, value=message.SerializeToString(), request_id=request_id)
-
-
-def _exact_kind(kind: OperationKind.ValueType, message: Message) -> OperationKind.ValueType:
-    """A node refuses a kind that it does not know, but would drop a field."""
-    if isinstance(message, pb.Prepare) and message.queries:
-        return PREPARE_QUERIED
-    if isinstance(message, pb.Decide) and message.queries:
-        return DECIDE_QUERIED
-    if isinstance(message, pb.Decide) and message.is_keyed:
-        return DECIDE_KEYED
-    return kind
-
-
-def ordered_abort(attempt_id: bytes) -> pb.Finish:
-    """No lane takes a finish with an empty decision, so it cannot overtake a prepare that waits for a node's Python."""
-    return pb.Finish(attempt_id=attempt_id, decision=pb.Decision())
-
-
-def finish_of(attempt: pb.Attempt, verdict: Verdict) -> pb.Finish:
-    return pb.Finish(attempt_id=attempt.id, decision=verdict.decision if verdict.decision.votes else None)
 
 
 def is_duplicate(failure: Failure) -> bool:

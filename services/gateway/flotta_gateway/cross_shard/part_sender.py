@@ -9,8 +9,6 @@ from typing import Any, Final
 
 from flotta_cluster.retry import Failure
 from flotta_proto.flotta.storage_pb2 import (
-    DECIDE,
-    PREPARE,
     RESERVE,
     Operation,
     OperationKind,
@@ -21,8 +19,9 @@ from flotta_runtime.security.credentials import ALL_ALLOWED
 from google.protobuf.message import Message
 
 from flotta_gateway.cross_shard.part_calls import (
+    DECIDES,
+    PREPARES,
     PartCall,
-    operation_of,
 )
 from flotta_gateway.cross_shard.parts import (
     ShardPart,
@@ -33,6 +32,7 @@ from flotta_gateway.routing import Routing
 
 FINISH_MS: Final = 1_000  # after that, the shards ask the home
 EXTRA_MS_PER_ITEM: Final = 5  # a step may take this much longer for each compare, write and KiB of its transaction
+PartRequest = tuple[ShardPart, Operation]
 
 
 class PartSender:
@@ -41,11 +41,11 @@ class PartSender:
     def __init__(self, routing: Routing, request: CrossShardRequest, deadline_ms: float) -> None:
         self._routing = routing
         self._request = request
-        self._deadline_ms = deadline_ms
+        self.deadline_ms = deadline_ms
         items = sum(map(item_count, request.tables))
         self._extra_ms = EXTRA_MS_PER_ITEM * (items + request.ByteSize() // 1024)
         self.grace_ms = self._extra_ms // 10  # large transactions also stall this gateway, and so its renewals
-        self.last_calls: list[PartCall] = []  # of `ask`
+        self.last_calls: list[PartCall] = []  # of `ask_each`
         self._first_held_ms: int | None = None
 
     def note_held(self) -> None:
@@ -54,7 +54,7 @@ class PartSender:
             self._first_held_ms = self._routing.clock.monotonic_ms()
 
     def has_time(self) -> bool:
-        return self._routing.clock.monotonic_ms() < self._deadline_ms
+        return self._routing.clock.monotonic_ms() < self.deadline_ms
 
     def is_gone(self, part: ShardPart) -> bool:
         record = self._routing.maps.current.shards.get(part.route.shard_id)
@@ -66,37 +66,46 @@ class PartSender:
         asked: Sequence[tuple[ShardPart, Message]],
         until_ms: float = 0,
         *,
-        holds_locks: bool = False,
         ticket: int = 0,
         hold_ms: int = 0,
     ) -> list[Reply | Failure]:
-        """Send one request to each part, and return the answers. `ticket` and `hold_ms` are those of a reservation."""
-        dispatcher = self._routing.dispatcher
-        self.last_calls = []
-
-        def make(part: ShardPart, message: Message, done: Callable[[Any], None]) -> PartCall:
-            request = operation_of(kind, part, message)
-            request.ticket = ticket
-            if self._first_held_ms is not None:
-                request.waited_ms = self._routing.clock.monotonic_ms() - self._first_held_ms
+        """Send a message to each part, and return the answers. `ticket` and `hold_ms` are those of a reservation."""
+        requests = []
+        for part, message in asked:
+            request = Operation(kind=kind, key=part.key, value=message.SerializeToString())
             if kind == RESERVE:
                 request.hold_ms = hold_ms
                 request.queries.extend(part.queries)
-            call = PartCall(dispatcher, part, request, self._request.ctx, until_ms or self._deadline_ms, done)
+            requests.append((part, request))
+        return await self.ask_each(requests, until_ms, ticket=ticket)
+
+    async def ask_each(
+        self, requests: Sequence[PartRequest], until_ms: float = 0, *, holds_locks: bool = False, ticket: int = 0
+    ) -> list[Reply | Failure]:
+        """Like `ask`, for finished requests."""
+        dispatcher = self._routing.dispatcher
+        self.last_calls = []
+
+        def make(part: ShardPart, request: Operation, done: Callable[[Any], None]) -> PartCall:
+            request.ticket = ticket
+            if self._first_held_ms is not None:
+                request.waited_ms = self._routing.clock.monotonic_ms() - self._first_held_ms
+            call = PartCall(dispatcher, part, request, self._request.ctx, until_ms or self.deadline_ms, done)
             call.holds_locks = holds_locks
-            call.extra_ms = self._extra_ms if kind in (PREPARE, DECIDE) else 0
+            call.extra_ms = self._extra_ms if request.kind in (*PREPARES, *DECIDES) else 0
             self.last_calls.append(call)
             return call
 
-        return await answers_to(dispatcher, [partial(make, *pair) for pair in asked], failures=True)
+        return await answers_to(dispatcher, [partial(make, *pair) for pair in requests], failures=True)
 
-    def send(
-        self, parts: Sequence[ShardPart], request: Operation, done: Callable[[Any], None] = lambda _: None
-    ) -> None:
-        """Send a request to each part, without waiting. It needs no permission: locks must be released in any case."""
+    def send(self, parts: Sequence[ShardPart], request: Operation) -> None:
+        self.send_each([(part, deepcopy(request)) for part in parts])
+
+    def send_each(self, requests: Sequence[PartRequest], done: Callable[[Any], None] = lambda _: None) -> None:
+        """Send requests without waiting. They need no permission: locks must be released in any case."""
         dispatcher = self._routing.dispatcher
         until_ms = self._routing.clock.monotonic_ms() + FINISH_MS + self.grace_ms
-        calls = [PartCall(dispatcher, part, deepcopy(request), self._request.ctx, until_ms, done) for part in parts]
+        calls = [PartCall(dispatcher, part, request, self._request.ctx, until_ms, done) for part, request in requests]
         for call in calls:
             call.presented = ALL_ALLOWED
             call.extra_ms = self.grace_ms

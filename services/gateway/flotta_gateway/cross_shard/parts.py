@@ -1,17 +1,16 @@
-"""Checks a transaction across shards, and divides it into one part for each shard. Pure."""
+"""Checks a transaction across shards, and has the router divide it into one part for each shard. Pure."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from hashlib import blake2b
 from itertools import groupby
 from typing import Final
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge, PreconditionFailed
-from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, hashed_parts, is_within_one_tag, key_with_tag
+from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, hashed_parts, is_within_one_tag
 from flotta_cluster.requests.query_checks import check_index_reads
 from flotta_cluster.requests.request_checks import RequestLimits, check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
@@ -21,24 +20,20 @@ from flotta_cluster.requests.txn_checks import (
     KEYED_ANSWER_BYTES_MAX,
     SCANNED_ROWS_MAX,
     STEPS_MAX,
-    step_key,
 )
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
 from flotta_cluster.tables.table_names import table_name_fault
-from flotta_native import key_hashes
+from flotta_native import FastPathRouter, key_hashes
 from flotta_proto.flotta.cross_shard_pb2 import IndexCompare
-from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, IndexRead, Txn
+from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, Txn
 from flotta_runtime.checks.requests import check_context, check_part
 
 from flotta_gateway.core.shared_commits import check_shared
 
 TXN_SHARDS_MAX: Final = 64
 BYTES_MAX: Final = 4 << 20
-FINGERPRINT_BYTES: Final = 16
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 256
 _NO_VERSION: Final = (1 << 64) - 1
-_NO_INDEX: Final = 0  # no shard has an index with this id, so its compare fails
-_ANY_KEY: Final = b"!"
 # A shard refuses such an id once it may have forgotten it, so a very late decide cannot commit a second time.
 _TIMED_ID: Final = re.compile(r"flotta:[0-9]{1,16}:")
 
@@ -57,6 +52,11 @@ class ShardPart:
     group: int
     txn: Txn = field(default_factory=Txn)
     queries: list[IndexCompare] = field(default_factory=list)
+
+    def encode(self) -> tuple[bytes, int, bytes, bytes, list[bytes]]:
+        """The part as `CommitAttempt` takes it."""
+        queries = [query.SerializeToString() for query in self.queries]
+        return self.route.request_head, self.group, self.key, self.txn.SerializeToString(), queries
 
 
 def check_request(request: CrossShardRequest, limits: RequestLimits) -> None:
@@ -134,12 +134,6 @@ def check_table(name: str, routes: TableRoutes, *, writes: bool) -> None:
         raise PreconditionFailed(f"table {name} is read-only", ErrorInfo(ErrorReason.READ_ONLY))
 
 
-def fingerprint_of(request: CrossShardRequest) -> bytes:
-    """Hash a checked request. All its retries have this hash, however they are divided."""
-    whole = CrossShardRequest(tables=request.tables, answer=request.answer).SerializeToString(deterministic=True)
-    return blake2b(whole, digest_size=FINGERPRINT_BYTES, person=b"cross-shard").digest()
-
-
 def needs_no_locks(request: CrossShardRequest) -> bool:
     """Whether the request only confirms versions of existing rows. A version never comes back, so each row was the same
     from its read to its confirmation. An absent key may have come and gone in between."""
@@ -150,52 +144,71 @@ def needs_no_locks(request: CrossShardRequest) -> bool:
     )
 
 
-def divide(request: CrossShardRequest, current: ShardMap) -> list[ShardPart]:
-    """Divide a request by this map. The first part is the home's, and its key is the same by every map."""
-    parts: dict[str, ShardPart] = {}
-    scanned = {digest_of_rows(zip(rows.keys, rows.versions, strict=True)): rows for rows in request.scanned}
-    rows_left = SCANNED_ROWS_MAX
-
-    def part_of(name: str, route: Route | None, key: bytes) -> ShardPart:
-        if route is None:
-            raise NoRoute(f"a shard of table {name} is not in the shard map")
-        if route.shard_id not in parts:
-            parts[route.shard_id] = ShardPart(name, key, route, current.shards[route.shard_id].detail.group_id)
-        return parts[route.shard_id]
-
+def divide(request: CrossShardRequest, current: ShardMap, router: FastPathRouter) -> list[ShardPart]:
+    """Divide a checked request by this map, which the router has too. The first part is the home's."""
     for table in request.tables:
-        name = table.name
-        routes = current.table(table.name)
-        if routes is None:
-            raise NoRoute(f"table {name} is not in the shard map")
-        if table.queries and not parts and not request.idempotency_key:
-            home_key = _queried_key(table)
-            part_of(name, routes.route_of(home_key), home_key)
-        for compare in table.txn.compares:
-            first = part_of(name, routes.route_of(compare.key), compare.key).txn
-            if not compare.HasField("range_end") or _is_in_one_shard(routes, compare):
-                first.compares.append(compare)
-                continue
-            rows = scanned.get(compare.value) if compare.relation == Compare.EQUAL else None
-            if rows is None or (rows_left := rows_left - len(rows.keys)) < 0 or routes.num_shards > TXN_SHARDS_MAX:
-                raise InvalidArgument(
-                    f"a scan covers all {routes.num_shards} shards of table {name}; a transaction can then have "
-                    f"{TXN_SHARDS_MAX} shards and {SCANNED_ROWS_MAX} scanned rows, which its request must list: "
-                    "use a snapshot, or a table with tags and a prefix such as {ann}:"
-                )
-            for route, digest in _digests_by_shard(routes, zip(rows.keys, rows.versions, strict=True)):
-                bounds = {"key": compare.key, "range_end": compare.range_end}
-                part_of(name, route, compare.key).txn.compares.add(**bounds, target=Compare.ROWS, value=digest)
-        for step in table.txn.success:
-            key = step_key(step)
-            part_of(name, routes.route_of(key), key).txn.success.append(step)
-        for query in table.queries:
-            for route, index_compare in _index_compares(name, routes, query):
-                part_of(name, route, _ANY_KEY).queries.append(index_compare)
+        shard_count = _routes_of(table.name, current).num_shards
+        if shard_count > TXN_SHARDS_MAX and not all(query.tag for query in table.queries):
+            raise InvalidArgument(
+                f"a query covers all {shard_count} shards of table {table.name}, "
+                f"and a transaction can have {TXN_SHARDS_MAX}: "
+                "use an index with $tag, and give the tag"
+            )
+    divided = router.divide(request.SerializeToString())
+    if divided is None:
+        raise NoRoute("a shard of the transaction is not in the shard map")
+    parts: dict[str, ShardPart] = {}
+    for name, shard_id, key, txn, queries in divided:
+        route = current.route_at(_routes_of(name, current), current.shards[shard_id.decode()].detail.shard_index)
+        part = _part_at(parts, current, name, route, key)
+        part.txn.ParseFromString(txn)
+        part.queries = [IndexCompare.FromString(query) for query in queries]
+    _spread_scans(request, current, parts)
     if len(parts) > TXN_SHARDS_MAX:
         text = f"the keys of the transaction are in {len(parts)} shards; the limit is {TXN_SHARDS_MAX}"
         raise InvalidArgument(text, ErrorInfo(ErrorReason.TOO_MANY_SHARDS, "tables", len(parts), TXN_SHARDS_MAX))
     return list(parts.values())
+
+
+def _routes_of(name: str, current: ShardMap) -> TableRoutes:
+    routes = current.table(name)
+    if routes is None:
+        raise NoRoute(f"table {name} is not in the shard map")
+    return routes
+
+
+def _part_at(parts: dict[str, ShardPart], current: ShardMap, name: str, route: Route | None, key: bytes) -> ShardPart:
+    if route is None:
+        raise NoRoute(f"a shard of table {name} is not in the shard map")
+    if route.shard_id not in parts:
+        parts[route.shard_id] = ShardPart(name, key, route, current.shards[route.shard_id].detail.group_id)
+    return parts[route.shard_id]
+
+
+def _spread_scans(request: CrossShardRequest, current: ShardMap, parts: dict[str, ShardPart]) -> None:
+    """Replace each compare of a range over several shards with one for each of them."""
+    spread: list[tuple[str, Compare]] = []
+    for part in parts.values():
+        routes = _routes_of(part.table, current)
+        if any(_is_spread(routes, compare) for compare in part.txn.compares):
+            compares = part.txn.compares
+            spread += [(part.table, compare) for compare in compares if _is_spread(routes, compare)]
+            kept = [compare for compare in compares if not _is_spread(routes, compare)]
+            part.txn = Txn(compares=kept, success=part.txn.success)
+    scanned = {digest_of_rows(zip(rows.keys, rows.versions, strict=True)): rows for rows in request.scanned}
+    rows_left = SCANNED_ROWS_MAX
+    for name, compare in spread:
+        routes = _routes_of(name, current)
+        rows = scanned.get(compare.value) if compare.relation == Compare.EQUAL else None
+        if rows is None or (rows_left := rows_left - len(rows.keys)) < 0 or routes.num_shards > TXN_SHARDS_MAX:
+            raise InvalidArgument(
+                f"a scan covers all {routes.num_shards} shards of table {name}; a transaction can then have "
+                f"{TXN_SHARDS_MAX} shards and {SCANNED_ROWS_MAX} scanned rows, which its request must list: "
+                "use a snapshot, or a table with tags and a prefix such as {ann}:"
+            )
+        for route, digest in _digests_by_shard(routes, zip(rows.keys, rows.versions, strict=True)):
+            txn = _part_at(parts, current, name, route, compare.key).txn
+            txn.compares.add(key=compare.key, range_end=compare.range_end, target=Compare.ROWS, value=digest)
 
 
 def reserved_txn(request: CrossShardRequest, part: ShardPart, ticket: int) -> Txn:
@@ -228,37 +241,6 @@ def _has_ticket_key(request: CrossShardRequest, part: ShardPart) -> bool:
     return bool(part.queries) and any(table.name == part.table and table.txn.success for table in request.tables)
 
 
-def _queried_key(table: CrossShardRequest.Table) -> bytes:
-    """A key in a shard that the first query covers, by every map. That shard decides, and so needs no lock."""
-    if tag := table.queries[0].tag:
-        return key_with_tag(tag)
-    for step in table.txn.success:
-        return step_key(step)
-    return _ANY_KEY
-
-
-def _index_compares(name: str, routes: TableRoutes, query: IndexRead) -> Iterator[tuple[Route | None, IndexCompare]]:
-    """The compare of each shard that can have rows of the query."""
-    indexes = () if routes.options is None else routes.options.indexes
-    # Shards may learn of a drop later than its caller.
-    is_known = any(index.id == query.index_id and index.name == query.index for index in indexes)
-    index_id = query.index_id if is_known else _NO_INDEX
-    rows = sorted(zip(query.keys, query.versions, strict=True))
-    digests: Iterable[tuple[Route | None, bytes]]
-    if query.tag:
-        digests = [(routes.route_of(key_with_tag(query.tag)), digest_of_rows(rows))]
-    elif routes.num_shards > TXN_SHARDS_MAX:
-        raise InvalidArgument(
-            f"a query covers all {routes.num_shards} shards of table {name}, "
-            f"and a transaction can have {TXN_SHARDS_MAX}: "
-            "use an index with $tag, and give the tag"
-        )
-    else:
-        digests = _digests_by_shard(routes, rows)
-    for route, digest in digests:
-        yield route, IndexCompare(index_id=index_id, start=query.start, end=query.end, digest=digest)
-
-
 def _digests_by_shard(routes: TableRoutes, rows: Iterable[tuple[bytes, int]]) -> Iterator[tuple[Route | None, bytes]]:
     """For every shard of the table, because one without rows must stay so. `rows` has keys and versions."""
     listed = list(rows)
@@ -269,5 +251,7 @@ def _digests_by_shard(routes: TableRoutes, rows: Iterable[tuple[bytes, int]]) ->
     return ((route, digest_of_rows(own)) for route, own in by_id.values())
 
 
-def _is_in_one_shard(routes: TableRoutes, compare: Compare) -> bool:
-    return len(routes.routes) == 1 or (has_tags(routes.table_id) and is_within_one_tag(compare.key, compare.range_end))
+def _is_spread(routes: TableRoutes, compare: Compare) -> bool:
+    if not compare.HasField("range_end") or len(routes.routes) == 1:
+        return False
+    return not (has_tags(routes.table_id) and is_within_one_tag(compare.key, compare.range_end))

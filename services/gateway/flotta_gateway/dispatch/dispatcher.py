@@ -29,7 +29,7 @@ from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route
-from flotta_native import key_hashes
+from flotta_native import FastPathRouter, key_hashes
 from flotta_proto.flotta.storage_pb2 import (
     DECIDE,
     DECIDE_QUERIED,
@@ -538,6 +538,11 @@ class Dispatcher:
             self._advance(call, route, now_ms, outgoing)
         self._send(outgoing, now_ms)
         self._open.start_ticker()
+
+    @property
+    def router(self) -> FastPathRouter:
+        assert self._fast_path is not None, "only tests of single requests have none"
+        return self._fast_path.router
 
     def share_fence(self, group: int, fence: int, nonce: bytes) -> None:
         """Let the native router begin transactions across shards that this group decides. `nonce`: 8 random bytes."""

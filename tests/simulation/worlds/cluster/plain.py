@@ -125,7 +125,7 @@ class PlainWay:
             self._count(_Ordinary.counts[index])
             return response
         PRESENTED.set(authorization_of(context.invocation_metadata()))
-        context.router_attempts = response.tried[1] if response.tried else ()
+        context.router_ms, context.router_attempts = response.tried or (0.0, ())
         context.was_routed = response.tried is not None
         return (await handler(_Ordinary.requests[index].FromString(message), context)).SerializeToString()
 

@@ -116,6 +116,7 @@ class CommitGateway:
         elif answer is None:
             context = SimpleNamespace(time_remaining=lambda: timeout_s - age_ms / 1000, router_attempts=attempts)
             context.peer = lambda: "client"
+            context.router_ms = age_ms
             answer = await getattr(service, method)(deepcopy(request), context)
         return None if self.is_dead else answer
 

@@ -4,7 +4,7 @@ import pytest
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.core.shared_commits import sharing_obstacle
-from flotta_gateway.cross_shard.parts import divide, fingerprint_of
+from flotta_gateway.cross_shard import parts
 from flotta_proto.flotta import cross_shard_pb2 as pb
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
 from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, PREPARE, OperationFrame, Reply
@@ -13,6 +13,7 @@ from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from tests.unit.gateway.gateway_support import NODES, SHARDS, Cluster
+from tests.unit.gateway.released_commits import divide, fingerprint_of
 from tests.unit.gateway.routed_requests import SECOND_US, Routed
 
 TXN = {
@@ -67,7 +68,7 @@ def begun():
     assert router.open_on(1) == router.open_on(2) == (0, 0)
 
 
-def test_router_steps_match_python(begun):
+def test_steps_match_the_previous_release(begun):
     home, *others = divide(REQUEST, begun.map)
     prepares = [pb.Prepare(attempt=ATTEMPT, epoch=3, txn=part.txn) for part in others]
     assert begun.answer(PREPARE, PREPARED, PREPARED) == prepares
@@ -92,17 +93,15 @@ def test_only_the_home_reports_a_conflict(begun, verdict):
 @pytest.mark.parametrize(("answer", "aborts"), [(STALE, 1), (Status.NOT_LEADER, 1), (Status.TIMEOUT, 2)])
 def test_a_failed_prepare_aborts_the_parts_that_may_hold_locks(begun, answer, aborts):
     begun.answer(PREPARE, answer, PREPARED)
-    assert begun.replies_for_python() == []
-    assert (
-        begun.answer(FINISH, *[Status.OK] * aborts) == [ORDERED_ABORT if answer == Status.TIMEOUT else ABORT] * aborts
-    )
+    assert len(begun.replies_for_python()) == 3 - aborts, "the definite replies say why"
+    assert begun.answer(FINISH, *[Status.OK] * aborts) == [ORDERED_ABORT, ABORT][-aborts:]
 
 
 @pytest.mark.parametrize("answer", [STALE, Status.NOT_LEADER, Status.INVALID_ARGUMENT])
 def test_a_refused_decide_aborts_all_parts(begun, answer):
     begun.answer(PREPARE, PREPARED, PREPARED)
     begun.answer(DECIDE, answer)
-    assert begun.replies_for_python() == []
+    assert [reply.code for reply in begun.replies_for_python()] == [Status.OK if answer is STALE else answer]
     assert begun.answer(FINISH, Status.OK, Status.OK) == [ABORT] * 2
 
 
@@ -124,6 +123,7 @@ def test_a_decide_in_doubt_is_followed_by_a_query(begun, how):
     assert begun.router.is_suspect(0) and not begun.offer(2, 0, REQUEST)
     query = pb.Decide.FromString(decide.value)
     query.ClearField("txn")
+    query.ClearField("votes")
     assert begun.answer(DECIDE, COMMITTED) == [query]
     assert not begun.router.is_suspect(0)
     assert begun.answer(FINISH, Status.OK, Status.OK)[0].decision == COMMITTED.decision
@@ -224,6 +224,8 @@ def map_with(shards):
         f"shard-{index}": {"shard_id": f"shard-{index}", "leader": "node", "replicas": ["node"], "epoch": 3}
         for index in range(shards)
     }
+    for index, record in enumerate(records.values()):
+        record["detail"] = {"shard_index": index}
     nodes = {"node": {"node_id": "node", "address": NODES[0]}}
     state = ClusterState(
         map_version=1, cluster_id="c", partitioning={"num_shards": shards}, nodes=nodes, shards=records
@@ -236,7 +238,7 @@ def many_puts(count):
     return CrossShardRequest(tables=[{"name": "default", "txn": txn}], ctx=REQUEST.ctx)
 
 
-def test_largest_request_is_divided_as_in_python():
+def test_largest_request_is_divided_as_in_the_previous_release():
     routed = Committing(map_with(64))
     request = many_puts(1_024)
     home, *others = divide(request, routed.map)
@@ -250,7 +252,7 @@ def test_more_items_or_shards_are_left_to_python():
     assert not Committing(map_with(64)).offer(1, 0, many_puts(1_025))
     assert not Committing(map_with(65)).offer(1, 0, many_puts(1_024))
     with pytest.raises(InvalidArgument, match="65 shards; the limit is 64"):
-        divide(many_puts(1_024), map_with(65))
+        parts.divide(many_puts(1_024), map_with(65), Routed(map_with(65)).router)
 
 
 def shared_request(keys, shards):
@@ -258,7 +260,7 @@ def shared_request(keys, shards):
     return CrossShardRequest(tables=[{"name": "default", "txn": txn}], ctx=REQUEST.ctx, shared_shards=shards)
 
 
-def test_shared_commit_in_one_shard_is_the_decide_of_python():
+def test_shared_commit_in_one_shard_is_only_a_decide():
     routed = Committing()
     request = shared_request([b"a"], 1)
     assert routed.offer(1, 0, request)

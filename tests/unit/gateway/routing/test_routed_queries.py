@@ -1,18 +1,20 @@
-"""The native router sends the decide that Python would for a transaction with queries in one shard."""
+"""Transactions with queries are divided as in the previous release, and the router begins the simple ones."""
 
 from random import Random
 
 import pytest
+from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.shard_map import ShardMap
-from flotta_gateway.cross_shard.part_calls import operation_of
-from flotta_gateway.cross_shard.parts import divide, fingerprint_of
+from flotta_gateway.cross_shard import parts
+from flotta_native import CommitAttempt
 from flotta_proto.flotta.cross_shard_pb2 import Decide, Verdict
-from flotta_proto.flotta.storage_pb2 import DECIDE, DECIDE_QUERIED, Reply
+from flotta_proto.flotta.storage_pb2 import DECIDE, DECIDE_KEYED, DECIDE_QUERIED, Reply
 from flotta_proto.flotta.txn_pb2 import CrossShardRequest, CrossShardResponse
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from tests.unit.gateway.gateway_support import NODES
+from tests.unit.gateway.released_commits import divide, fingerprint_of
 from tests.unit.gateway.routed_requests import Routed
 
 QUERY = {"index_id": 4, "index": "by_room", "start": b"s:a#", "end": b"s:a$"}
@@ -47,12 +49,13 @@ def request_of(*queries, txn=TXN, **fields):
 def random_query(rng):
     keys = rng.choices([b"{a}", b"{a}1", b"{a}\xff", b"{a}" + bytes(300)], k=rng.randrange(4))
     versions = rng.choices([0, 1, 300, 1 << 63], k=len(keys))
-    tag = rng.choice((b"", b"a", b"a", b"b", b"c"))
-    return {**QUERY, "end": rng.choice((b"", b"s:b#")), "tag": tag, "keys": keys, "versions": versions}
+    tag = rng.choice((b"", b"a", b"a", b"b", b"c", b"a}"))
+    index = rng.choice(({}, {}, {"index_id": 5}, {"index": "dropped"}))
+    return {**QUERY, **index, "end": rng.choice((b"", b"s:b#")), "tag": tag, "keys": keys, "versions": versions}
 
 
 @pytest.mark.parametrize("shard_count", [1, 2])
-def test_router_sends_the_decide_of_python(shard_count):
+def test_router_sends_the_steps_of_the_previous_release(shard_count):
     rng = Random(1)
     shard_map = map_with(shard_count)
     routed = router_of(shard_map)
@@ -63,35 +66,62 @@ def test_router_sends_the_decide_of_python(shard_count):
         if others:
             continue
         ((link, sent),) = routed.sent()
-        attempt = Decide.FromString(sent.value).attempt
-        identity = {"key": home.key, "request_id": b"flotta:5:x", "fingerprint": fingerprint_of(request)}
-        decide = Decide(attempt=attempt, epoch=3, txn=home.txn, queries=home.queries, **identity)
-        expected = operation_of(DECIDE, home, decide)
-        assert (sent.kind, sent.key, sent.value) == (expected.kind, expected.key, expected.value)
-        assert (sent.shard_id, attempt.home_group) == (home.route.shard_id, home.group)
-        verdict = Verdict(kind=rng.choice((Verdict.COMMITTED, Verdict.CONFLICT)))
-        routed.reply(link, [Reply(call=sent.call, code=Status.OK, value=verdict.SerializeToString())])
+        decide = Decide.FromString(sent.value)
+        assert (sent.kind, sent.key, sent.shard_id) == (DECIDE_QUERIED, home.key, home.route.shard_id)
+        assert (decide.key, decide.fingerprint) == (home.key, fingerprint_of(request))
+        assert (decide.txn, decide.queries, decide.has_conflict) == (home.txn, home.queries, False)
+        assert decide.SerializeToString() == sent.value
+        kind = rng.choice((Verdict.COMMITTED, Verdict.CONFLICT))
+        routed.reply(link, [reply_to(sent, kind)])
         ((_, response, _),) = routed.router.take_done()
-        assert CrossShardResponse.FromString(response).succeeded == (verdict.kind == Verdict.COMMITTED)
-    ((kind, answered, _),) = routed.router.take_counts()[0]
-    assert kind == DECIDE_QUERIED and answered > 20
+        assert CrossShardResponse.FromString(response).succeeded == (kind == Verdict.COMMITTED)
+
+
+def reply_to(request, kind):
+    return Reply(call=request.call, code=Status.OK, value=Verdict(kind=kind).SerializeToString())
+
+
+@pytest.mark.parametrize("shard_count", [1, 3])
+def test_any_request_has_the_parts_and_fingerprint_of_the_previous_release(shard_count):
+    rng = Random(2)
+    shard_map = map_with(shard_count)
+    router = router_of(shard_map).router
+    txns = [
+        TXN,
+        {},
+        {"compares": [{"key": b"{c}"}]},
+        {"success": [{"rewrite": {"key": b"r"}}, {"delete": {"key": b"d"}}]},
+    ]
+    for _ in range(300):
+        txn = rng.choice(txns)
+        queries = [random_query(rng) for _ in range(rng.randrange(not txn, 3))]
+        keyed = rng.choice(({}, {"idempotency_key": "k"}, {"idempotency_key": "k", "answer": b"a"}))
+        request = request_of(*queries, txn=txn, **keyed)
+        parts.check_request(request, RequestLimits())
+        divided = parts.divide(request, shard_map, router)
+        assert divided == divide(request, shard_map)
+        attempt = CommitAttempt(b"", request.SerializeToString(), "id", [divided[0].encode()], False)
+        ((_, kind, _, value),) = attempt.requests()
+        decide = Decide.FromString(value)
+        assert (decide.fingerprint, decide.is_keyed, decide.answer) == (
+            fingerprint_of(request),
+            bool(keyed),
+            request.answer,
+        )
+        assert kind == (DECIDE_QUERIED if decide.queries else [DECIDE, DECIDE_KEYED][bool(keyed)])
 
 
 @pytest.mark.parametrize(
     "unusual",
     [
-        request_of({**QUERY, "index_id": 5}),
-        request_of({**QUERY, "index": "dropped"}),
         request_of({**QUERY, "start": b"t"}),
         request_of({**QUERY, "end": b"t" * 2_049}),
-        request_of({**QUERY, "tag": b"a}"}),
         request_of({**QUERY, "tag": b"a" * 5_000}),
         request_of({**QUERY, "keys": [b"k"]}),
         request_of({**QUERY, "keys": [b"k" * 5_000], "versions": [1]}),
         request_of({**QUERY, "keys": [b"k"] * 1_001, "versions": [1] * 1_001}),
         request_of(*[QUERY] * 65),
         request_of(QUERY, txn={}),
-        request_of(QUERY, ticket=1),
         request_of(QUERY, idempotency_key="k"),
         request_of(QUERY, txn={"success": TXN["success"]}, shared_shards=1),
     ],

@@ -6,9 +6,11 @@ from typing import Any, Final
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, ServiceError
+from flotta_proto.flotta.cross_shard_pb2 import Verdict
 from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.flotta.txn_pb2 import CrossShardRequest, CrossShardResponse
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardServicer
+from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.rpc.turn_service import router_attempts, was_routed
 
 from flotta_gateway.cross_shard.commit import CrossShardCommits
@@ -56,11 +58,17 @@ class CrossShardService(CrossShardServicer):
         try:
             if only_reserves:
                 return await self._commits.reserve(request, self._gateway.deadline_ms(context))
-            attempts = router_attempts(context)
-            lost = Reply.FromString(attempts[0].reply or b"") if attempts else None
+            replies = [Reply.FromString(attempt.reply or b"") for attempt in router_attempts(context)]
+            lost = next((reply for reply in replies if reply.code == Status.TIMEOUT), None)
+            locked_after_ms = int(context.router_ms) if any(map(_has_met_lock, replies)) else None
             deadline_ms = self._gateway.deadline_ms(context)
             return await self._commits.commit(
-                request, deadline_ms, lost, context.peer(), is_counted=was_routed(context)
+                request,
+                deadline_ms,
+                lost,
+                context.peer(),
+                is_counted=was_routed(context),
+                locked_after_ms=locked_after_ms,
             )
         except ServiceError as error:
             return CrossShardResponse(status=self._gateway.refusal(error, context))
@@ -72,6 +80,10 @@ class CrossShardService(CrossShardServicer):
                 # After PRECONDITION_FAILED, `put_many` of SDKs up to 0.5 would write each shard's keys separately.
                 status.code = status.INVALID_ARGUMENT
             return CrossShardResponse(status=status, untimely=untimely, time_ms=time_ms if untimely else 0)
+
+
+def _has_met_lock(reply: Reply) -> bool:
+    return Verdict.FromString(reply.value).is_locked if reply.code == Status.OK else reply.locked
 
 
 def _turned_off(message: str) -> CrossShardResponse:

@@ -12,7 +12,8 @@ from typing import Any
 from unittest.mock import patch
 
 from flotta import AsyncClient, outside_transaction
-from flotta_gateway.cross_shard.commit import _Commit
+from flotta_gateway.cross_shard.attempt_driver import AttemptDriver
+from flotta_proto.flotta.cross_shard_pb2 import Finish
 
 from tests.simulation.worlds.queues.checker import ACK, BURY, RETRY, JobRecord, require
 from tests.simulation.worlds.queues.group_workload import GroupWorkload
@@ -43,14 +44,14 @@ class GroupScenarios:
         async def order(t: Any) -> None:
             self._enqueue_with_row(t, body)
 
-        send_finish = _Commit._finish
+        send_finish = AttemptDriver._finish
 
-        def finish_only_aborts(commit: _Commit, parts: Any, finish: Any) -> None:
+        def finish_only_aborts(driver: AttemptDriver, finishes: Any) -> None:
             """A retry would wait for the locks of an aborted attempt."""
-            if not finish.decision.votes:
-                send_finish(commit, parts, finish)
+            if not any(Finish.FromString(request.value).decision.votes for _, request in finishes):
+                send_finish(driver, finishes)
 
-        with patch.object(_Commit, "_finish", finish_only_aborts):
+        with patch.object(AttemptDriver, "_finish", finish_only_aborts):
             await self._client.transact(order, request_id="locked")
         record.is_committed = True
         require(self._checker.state.locked, "the job is not locked")
@@ -74,7 +75,7 @@ class GroupScenarios:
             t.put("spoiler", "")
             self._enqueue_with_row(t, body)
 
-        with patch.object(_Commit, "_finish"), suppress(_Refused):
+        with patch.object(AttemptDriver, "_finish"), suppress(_Refused):
             await self._client.transact(lose_conflict, request_id="aborted")
         require(self._checker.state.locked, "the job is not locked")
         await self._put("ann")
