@@ -29,6 +29,7 @@ SOURCES = (
     "docs/**/*.md",
     "docs/**/*.svg",
     "docs/**/*.png",
+    "docs/reference/*.json",
     "docs/site/*.css",
     "bench/*.md",
     "bench/*.svg",

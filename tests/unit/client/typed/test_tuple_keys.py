@@ -1,8 +1,11 @@
-"""`flotta.key` keeps the order and the prefixes of tuples. The doctests of docs/reference/keys.md pin its format."""
+"""`flotta.key` keeps the order and the prefixes of tuples. The published test vectors pin its format."""
 
 import enum
 import itertools
-from datetime import UTC, datetime, timedelta, timezone
+import json
+from datetime import UTC, date, datetime, timedelta, timezone
+from pathlib import Path
+from uuid import UUID
 
 import pytest
 from flotta import InvalidArgumentError, key, split_key
@@ -23,6 +26,42 @@ COLUMNS = [
     st.binary(),
 ]
 ROWS = st.lists(st.sampled_from(COLUMNS), min_size=1, max_size=3).flatmap(lambda kinds: st.lists(st.tuples(*kinds)))
+VECTORS = json.loads((Path(__file__).resolve().parents[4] / "docs/reference/key-vectors.json").read_bytes())
+PARSERS = {
+    "string": str,
+    "integer": int,
+    "date": date.fromisoformat,
+    "datetime": datetime.fromisoformat,
+    "uuid": UUID,
+    "bytes": bytes.fromhex,
+}
+
+
+def value_of(part):
+    ((kind, text),) = part.items()
+    return PARSERS[kind](text)
+
+
+def test_published_keys_are_right_and_in_order():
+    assert {kind for vector in VECTORS["keys"] for part in vector["parts"] for kind in part} == PARSERS.keys()
+    for vector in VECTORS["keys"]:
+        tag = {"tag": value_of(vector["tag"])} if "tag" in vector else {}
+        parts = [value_of(part) for part in vector["parts"]]
+        assert key(*parts, **tag).decode() == vector["key"]
+        assert split_key(vector["key"]) == (*tag.values(), *parts)
+    published = [vector["key"].encode() for vector in VECTORS["keys"]]
+    assert published == sorted(published)
+
+
+@pytest.mark.parametrize("vector", VECTORS["tags"])
+def test_published_tags_are_right(vector):
+    assert tag_of(vector["key"].encode()).decode() == vector["tag"]
+
+
+@pytest.mark.parametrize("text", VECTORS["invalid_keys"])
+def test_published_invalid_keys_are_refused(text):
+    with pytest.raises(InvalidArgumentError):
+        split_key(text)
 
 
 def check_order_and_split(rows):
