@@ -175,6 +175,12 @@ class Gaps:
         """About how long it takes to pass the tombstones in the gaps that touch this range."""
         return sum(self._worths[bisect_left(self._highs, low) : bisect_right(self._lows, high)])
 
+    def correct_worth(self, low: bytes, high: bytes, took_ns: int) -> None:
+        """Record the time of a stream's step, if it passed a known gap. Scans jump over a gap without measuring it, and
+        splits may have left it with far too little, so that every later stream would pass its tombstones."""
+        if took_ns > LONG_SEARCH_NS and self.after(low) >= high:
+            self.learn(low, high, took_ns)
+
     def cleared(self, stretches: Sequence[tuple[bytes, bytes]]) -> None:
         """Called before `wrote` for a batch that deletes whole ranges."""
         self.readahead = None
@@ -286,6 +292,7 @@ class GapView:
             self._gaps.learn(low, high, took_ns)
         else:
             next(self.scan(low, high, limit=1), None)
+            self._gaps.correct_worth(low, high, took_ns)
 
     def due(self, low: bytes, high: bytes, end: bytes, limit: int) -> list[bytes]:
         """The range before the first key of the index is a gap like any other."""
@@ -364,8 +371,6 @@ class FrozenGapView:
         return self._view.stream_ranges(ranges, self._check_gap)
 
     def _check_gap(self, low: bytes, high: bytes, took_ns: int) -> None:
-        """As in `GapView`. A scan jumps over a known gap without measuring it, so such a gap gets the time of this
-        step. Splits may have left it with far too little, and every later stream would pass its tombstones."""
+        """As in `GapView`."""
         next(self.scan(low, high, limit=1), None)
-        if took_ns > LONG_SEARCH_NS and self._gaps.after(low) >= high:
-            self._gaps.learn(low, high, took_ns)
+        self._gaps.correct_worth(low, high, took_ns)

@@ -7,12 +7,21 @@ from collections.abc import Callable, Iterator
 from itertools import pairwise
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 from flotta_embedded.testing import SimEngine
-from flotta_replica.api import Engine
+from flotta_replica.api import Engine, Row
 from flotta_replica.engine import block_scans
-from flotta_replica.engine.gaps import GAPS_MAX, READAHEAD_ROWS, TOMBSTONE_NS, FrozenGapView, Gaps, GapView
+from flotta_replica.engine.gaps import (
+    GAPS_MAX,
+    LONG_SEARCH_NS,
+    READAHEAD_ROWS,
+    TOMBSTONE_NS,
+    FrozenGapView,
+    Gaps,
+    GapView,
+)
 from flotta_replica.engine.rocks_engine import RocksEngine
 from hypothesis import given
 from hypothesis import strategies as st
@@ -294,3 +303,20 @@ def test_deleting_a_row_next_to_a_gap_widens_it() -> None:
     gaps.learn(b"020-x\x00", b"020-z")
     gaps.wrote([], [b"020-x"])
     assert gaps.before(b"020-z") == b"020-x"
+
+
+def test_stream_of_keys_skips_a_gap_that_has_proved_expensive() -> None:
+    """The gap looks cheap, as that of a queue does after many splits."""
+    rows = Rows()
+    rows.write({b"m": b""}, set())
+    rows.gaps.learn(b"a", b"m", TOMBSTONE_NS)
+
+    def pass_tombstones(low: bytes, high: bytes, on_slow: Callable[..., None], *, reverse: bool) -> Iterator[Row]:
+        on_slow(b"a", b"m", 2 * LONG_SEARCH_NS)
+        return rows.plain.scan(low, high, reverse=reverse)
+
+    stream = Mock(side_effect=pass_tombstones)
+    view = GapView(Mock(wraps=rows.plain, stream=stream), rows.gaps)
+    for _ in range(3):
+        assert list(view.stream_keys(b"a", b"z", reverse=False)) == [(b"m", b"")]
+    assert stream.call_count == 1
