@@ -203,8 +203,7 @@ class DataDirectory:
 class PeerRecord:
     """A node's record of one peer.
 
-    `level` is None until the peer has connected to this node; a peer of an early release then has level 0. `start`
-    is None until the peer has reported it, which early releases never do.
+    `level` and `start` are None until the peer has reported them. Early releases report level 0, and no start.
     """
 
     node_id: str
@@ -252,7 +251,7 @@ class PeerBook:
             )
         return True
 
-    def record(self, node_num: int, node_id: str, store_id: str) -> None:
+    def record(self, node_num: int, node_id: str, store_id: str, level: int | None = None) -> None:
         """Check a peer, and record it durably if it is new. Blocks for an fsync then."""
         if not 0 < node_num < 1 << 32 or not node_id or not store_id:
             raise IdentityError(
@@ -260,7 +259,7 @@ class PeerBook:
             )
         with self._writing:
             if not self.check(node_num, node_id, store_id):
-                self._write({**self._by_num, node_num: PeerRecord(node_id, store_id)})
+                self._write({**self._by_num, node_num: PeerRecord(node_id, store_id, level)})
 
     def level_of(self, node_num: int) -> int | None:
         known = self._by_num.get(node_num)

@@ -44,6 +44,7 @@ class PeerAnswer:
     start: Start | None = None  # the peer's own; None: the message names none
     known_start: Start | None = None  # the newest start of this node's data directory that the peer knows
     is_starting: bool = False  # the peer does not serve yet
+    level: int | None = None  # of the peer's release; None: the message names none
 
     @classmethod
     def of(cls, message: raft_pb2.Identity) -> PeerAnswer:
@@ -54,6 +55,7 @@ class PeerAnswer:
             start_in_message(message.start),
             start_in_message(message.known_start),
             message.is_starting,
+            message.level or None,
         )
 
     def runs_beside(self, store_id: str, start: Start) -> bool:
@@ -100,6 +102,7 @@ def to_message(
         known_store_id=known_store_id,
         start=_start_message(start),
         known_start=_start_message(known_start),
+        level=LEVEL,
     )
 
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+from pathlib import Path
+
 import flotta
 import grpc.aio
 import pytest
 from flotta.command_line.endpoints import CoordinatorSecrets
 from flotta.command_line.overview import gather
 from flotta_cluster.health.kinds import DISK_FILLING
-from flotta_consensus.levels import LEVEL
+from flotta_coordinator.app import CoordinatorApp, launch
 from flotta_coordinator.core.health.failure_detector import ReportedNotice
-from flotta_coordinator.core.upgrades.upgrade_transitions import level_in_use
 from flotta_proto.flotta import access_pb2 as access
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -35,7 +37,6 @@ async def close(cluster: Coordinators) -> None:
         request = access.GrantRequest(name=name, grant=access.Grant(scope=scope, right=right))
         await until(lambda request=request: stub.Grant(request, **how), **RETRY)
     await until(lambda: all("anonymous" in app.store.state().credentials for app in cluster.apps.values()))
-    await until(lambda: all(level_in_use(app.store.state()) == LEVEL for app in cluster.apps.values()))
 
 
 async def test_follower_checks_its_caller_also_without_a_quorum(three: Coordinators) -> None:
@@ -59,6 +60,28 @@ async def test_follower_checks_its_caller_also_without_a_quorum(three: Coordinat
     for metadata in (VIEWER, three.client(name).metadata):
         leader = await stub.GetCoordinatorLeader(pb.GetCoordinatorLeaderRequest(), metadata=metadata, timeout=CALL_S)
         assert [notice.text for notice in leader.notices] == [NOTICE]
+
+
+async def test_new_cluster_is_private_although_a_founder_never_connects(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    form = CoordinatorApp._form
+
+    async def form_without_c3(app: CoordinatorApp) -> None:
+        await (asyncio.Event().wait() if app.settings.node_id == "c3" else form(app))
+
+    monkeypatch.setattr(CoordinatorApp, "_form", form_without_c3)
+    cluster = Coordinators(tmp_path, 3)
+    absent = await launch(cluster.settings("c3"))
+    try:
+        await cluster.start("c1", "c2")
+        await close(cluster)
+        for name in cluster.apps:
+            with pytest.raises(grpc.aio.AioRpcError, match="UNAUTHENTICATED"):
+                await cluster.client(name).coordinator.ListNodes(pb.ListNodesRequest(), timeout=CALL_S)
+    finally:
+        await cluster.close()
+        await absent.stop()
 
 
 async def test_closing_ends_a_watch_without_a_token(one: Coordinators) -> None:

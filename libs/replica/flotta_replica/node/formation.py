@@ -3,7 +3,8 @@
 All founders are voters from the beginning. So an empty directory under the name of an existing founder would be a voter
 that forgot its votes. Therefore a node with an empty directory asks every other founder before it takes part. It stops
 if one of them knows its name with another store id. If all are new, the first founder names the cluster, and the others
-adopt the name. Before that, each records the store ids of the others, to recognise a replaced directory later.
+adopt the name. Before that, each records the store ids of the others, to recognise a replaced directory later. It
+records their release levels too, so that the first leader can use all features even if a founder never connects.
 
 A later start needs no answers. It stops here only if a node that does answer objects to the directory, and none
 recognises it. `start_guard.py` then looks for copies of the directory.
@@ -93,7 +94,7 @@ async def join(
         report(f"waiting for {founders.name(1)} to name the cluster")
         await asyncio.sleep(_ASK_AGAIN_MS / 1000)
     for number, answer in answers.items():
-        directory.peers.record(number, answer.identity.node_id, answer.identity.store_id)
+        directory.peers.record(number, answer.identity.node_id, answer.identity.store_id, answer.level)
     return directory.adopt(cluster_id, founders.node_num)
 
 
