@@ -178,6 +178,10 @@ def _with_cross_shard(profile: ClusterProfile) -> ClusterProfile:
     return replace(profile, network=network, faults=faults, run_ms=run_ms, event_every_ms=3_000)
 
 
+def has_bank(seed: int) -> bool:
+    return draw_cluster(seed).bank
+
+
 def has_cross_shard(seed: int) -> bool:
     return draw_cluster(seed).cross_shard
 

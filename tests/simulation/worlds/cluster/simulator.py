@@ -8,6 +8,7 @@ from tests.simulation.worlds.cluster.profile import (
     draw_cluster,
     draw_lasting_fault,
     draw_site,
+    has_bank,
     has_cross_shard,
     has_watched_splits,
 )
@@ -18,6 +19,7 @@ _MIRRORS = ("mirror_writes", "mirrors_compared", "splits_mirrored", "promotions_
 _WATCHES = ("changes_watched", "splits_followed", "watches_compared")
 _SEED_FILTERS = {
     "mirrored": (draw_site, (*_WATCHES, "copies_refused", "cross_shard_commits", "lasting_faults")),
+    "bank": (has_bank, (*_MIRRORS, "cross_shard_commits")),
     "lasting-fault": (draw_lasting_fault, _MIRRORS),
     "watched-splits": (has_watched_splits, (*_MIRRORS, "copies_refused", "cross_shard_commits")),
     # `children_checked` needs a split while the default table is the only one, and these seeds create two more.

@@ -29,28 +29,28 @@ from flotta_gateway.native_handlers import NativeHandlers
 from flotta_gateway.routing import Routing
 from flotta_gateway.scans.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
+from flotta_proto.flotta import indexes_pb2, kv_tables_pb2, txn_pb2
 from flotta_proto.flotta.indexes_pb2_grpc import IndexQueriesStub
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
-from flotta_proto.flotta.storage_pb2 import (
-    DECIDE,
-    DECIDE_KEYED,
-    DECIDE_QUERIED,
-    DELETE,
-    PUT,
-    TXN,
-    Operation,
-    OperationKind,
-    Reply,
-)
+from flotta_proto.flotta.storage_pb2 import Operation, OperationKind, Reply
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, SnapshotsStub, TransactionsStub
 from flotta_runtime.rpc.turn_service import TurnCall
+from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message_factory import GetMessageClass
 
-from tests.simulation.worlds.commits.router import ROUTED_METHODS, CommitRouter
+from tests.simulation.worlds.commits.router import COMMITTING, CommitRouter, Tried
 
 if TYPE_CHECKING:
     from tests.simulation.worlds.commits.site import CommitSite
 
-_COMMITTING = (DECIDE, DECIDE_KEYED, DECIDE_QUERIED, TXN, PUT, DELETE)
+_SERVICES = {
+    KvStub: kv_tables_pb2.DESCRIPTOR.services_by_name["Kv"],
+    TransactionsStub: txn_pb2.DESCRIPTOR.services_by_name["Transactions"],
+    CrossShardStub: txn_pb2.DESCRIPTOR.services_by_name["CrossShard"],
+    SnapshotsStub: txn_pb2.DESCRIPTOR.services_by_name["Snapshots"],
+    IndexQueriesStub: indexes_pb2.DESCRIPTOR.services_by_name["IndexQueries"],
+}
+_PEER: Any = SimpleNamespace(address="client")
 
 
 class CommitGateway:
@@ -67,7 +67,8 @@ class CommitGateway:
         if world.has_concurrent_scans:
             fast_path.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, settings.scan_bytes_max)
         self._call_numbers = count(1)
-        self._router = CommitRouter(self, fast_path.router)
+        paths = [_path_of(method) for service in _SERVICES.values() for method in service.methods]
+        self._router = CommitRouter(self, fast_path.router, paths)
         self.dispatcher = Dispatcher(
             self, self, world.uncounted, world, world.rng.random, settings, fast_path=fast_path
         )
@@ -107,34 +108,79 @@ class CommitGateway:
         self._router.set_connected(address, is_up)
 
     async def serve(self, stub: Any, method: str, request: Any, timeout_s: float) -> Any:
-        answer, (age_ms, attempts) = None, (0, ())
-        if stub is CrossShardStub and method in ROUTED_METHODS:
-            answer, (age_ms, attempts) = await self._router.commit(method, request, timeout_s)
-        service = self._services[stub]
-        if isinstance(service, NativeHandlers) and method in (names := [path.split("/")[2] for path in service.paths]):
-            answer = await self._take(service, names.index(method), request, timeout_s)
-        elif answer is None:
-            context = SimpleNamespace(time_remaining=lambda: timeout_s - age_ms / 1000, router_attempts=attempts)
-            context.peer = lambda: "client"
-            context.router_ms = age_ms
-            answer = await getattr(service, method)(deepcopy(request), context)
-        return None if self.is_dead else answer
-
-    async def _take(self, service: NativeHandlers, method: int, request: Any, timeout_s: float) -> Any:
-        """Serve a call as the native port does."""
+        """Serve a call as the native port does: the router has the first attempt."""
+        described = _SERVICES[stub].methods_by_name[method]
+        path, service = _path_of(described), self._services[stub]
         number = next(self._call_numbers)
+        call = TurnCall(number, 0, request.SerializeToString(), None, timeout_s * 1000, _PEER)
+        try:
+            if isinstance(service, NativeHandlers) and path in service.paths:
+                response = await self._take(service, path, call._replace(method=service.paths.index(path)))
+            else:
+                response = await self._handle(getattr(service, method), path, call, request)
+        finally:
+            self._router.forget(number)
+        return None if self.is_dead else GetMessageClass(described.output_type).FromString(response)
+
+    async def _handle(self, handler: Any, path: str, call: TurnCall, request: Any) -> bytes:
+        """Serve a call whose handler is a coroutine."""
+        routed: asyncio.Future[bytes | Tried] = self.world.loop.create_future()
+        was_routed = self._router.offer(path, call, routed.set_result, routed.set_result)
+        result = await asyncio.shield(routed) if was_routed else (0, [])
+        if was_routed:
+            outcome = "without_python" if isinstance(result, bytes) else "left_to_python"
+            for kind in _kinds_of(request):
+                self.world.transcript.count(f"{kind}_{outcome}")
+        if isinstance(result, bytes):
+            return result
+        age_ms, attempts = result
+        context = SimpleNamespace(
+            time_remaining=lambda: (call.remaining_ms - age_ms) / 1000,
+            peer=lambda: _PEER.address,
+            router_attempts=attempts,
+            router_ms=age_ms,
+            was_routed=was_routed,
+        )
+        return (await handler(deepcopy(request), context)).SerializeToString()
+
+    async def _take(self, service: NativeHandlers, path: str, call: TurnCall) -> bytes:
+        """Serve a call of a turn service."""
         response: asyncio.Future[bytes] = self.world.loop.create_future()
         replier: Any = SimpleNamespace(
             reply=lambda _, payload: response.set_result(payload),
             fail=lambda _, error: response.set_exception(error),
             park=lambda _: None,
         )
-        peer: Any = SimpleNamespace(address="client")
-        service.take([TurnCall(number, method, request.SerializeToString(), None, timeout_s * 1000, peer)], replier)
+        messages = iter([call.message])  # further parts of a batch come without it
+
+        def respond(payload: bytes) -> None:
+            self.world.transcript.count("calls_without_python")
+            response.set_result(payload)
+
+        def give_back(tried: Tried) -> None:
+            if not response.done():
+                self.world.transcript.count("calls_left_to_python")
+                remaining_ms = max(0.0, call.remaining_ms - tried[0])
+                rest = call._replace(message=next(messages, b""), remaining_ms=remaining_ms, tried=tried)
+                service.take([rest], replier)
+
+        if not self._router.offer(path, call, respond, give_back):
+            service.take([call], replier)
         try:
-            return service.methods[method].response.FromString(await asyncio.shield(response))
+            return await asyncio.shield(response)
         finally:
-            service.ended([number])
+            service.ended([call.call])
+
+
+def _path_of(method: MethodDescriptor) -> str:
+    return f"/{method.containing_service.full_name}/{method.name}"
+
+
+def _kinds_of(request: Any) -> list[str]:
+    """What a routed request counts as."""
+    if not isinstance(request, txn_pb2.CrossShardRequest):
+        return ["pages"]
+    return ["commits", "queries"] if any(table.queries for table in request.tables) else ["commits"]
 
 
 class _MessageLink:
@@ -157,7 +203,7 @@ class _MessageLink:
             if not self._gateway.is_dead:
                 call = attempt.owner
                 is_repeated = self._world.delays.send(call.kind, partial(self._arrive, attempt), is_reply=False)
-                if is_repeated and call.kind in _COMMITTING:  # the copy stands for a retry by the gateway
+                if is_repeated and call.kind in COMMITTING:  # the copy stands for a retry by the gateway
                     call.history = replace(call.history, in_doubt=True)
         return None
 

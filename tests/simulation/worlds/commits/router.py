@@ -1,64 +1,66 @@
-"""The native router of a gateway, which makes the first attempt at simple commits."""
+"""The native router of a gateway, which makes the first attempt at simple requests."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import (
     DECIDE,
+    DECIDE_KEYED,
     DECIDE_QUERIED,
+    DELETE,
+    PUT,
+    TXN,
     Operation,
     OperationFrame,
     OperationKind,
     Reply,
     ReplyFrame,
 )
-from flotta_proto.flotta.txn_pb2 import CrossShardRequest, CrossShardResponse
+from flotta_runtime.rpc.turn_service import NativeAttempt, TurnCall
 
 if TYPE_CHECKING:
     from tests.simulation.worlds.commits.gateway import CommitGateway
 
-UNTRIED = (0, ())
-ROUTED_METHODS = ("Commit",)
+COMMITTING = (DECIDE, DECIDE_KEYED, DECIDE_QUERIED, TXN, PUT, DELETE)
+Tried = tuple[float, list[NativeAttempt]]
+"""The age of a call in ms, and the attempts with which Python gets it."""
 
 
 class CommitRouter:
-    def __init__(self, gateway: CommitGateway, router: FastPathRouter) -> None:
+    def __init__(self, gateway: CommitGateway, router: FastPathRouter, paths: Sequence[str]) -> None:
         self._gateway, self._world, self._router = gateway, gateway.world, router
         self._nodes = list(self._world.nodes.values())  # by link
-        self._numbers = count(1)
-        self._calls: dict[int, asyncio.Future[Any]] = {}
-        self._decides: set[int] = set()
+        self._methods = {path: number for number, path in enumerate(paths)}
+        self._calls: dict[int, tuple[Callable[[bytes], None], Callable[[Tried], None]]] = {}
+        self._commits: set[int] = set()
         self._timer: asyncio.TimerHandle | None = None
-        router.serve([f"/flotta.txn.v1.CrossShard/{name}" for name in ROUTED_METHODS])
+        router.serve(paths)
         for link, node in enumerate(self._nodes):
             router.add_link(link, node.name)
 
-    async def commit(
-        self, name: str, request: CrossShardRequest, timeout_s: float
-    ) -> tuple[CrossShardResponse | None, Any]:
-        """The response, or else the age and the attempts with which Python gets the call."""
-        number, now_us = next(self._numbers), self._world.scheduler.now_us
-        method = ROUTED_METHODS.index(name)
+    def offer(
+        self, path: str, call: TurnCall, respond: Callable[[bytes], None], give_back: Callable[[Tried], None]
+    ) -> bool:
+        """False if the router leaves the call to Python at once. It may give a batch back in several parts."""
+        now_us = self._world.scheduler.now_us
         if not self._router.offer(
-            number, method, request.SerializeToString(), remaining_ms=timeout_s * 1000, now_us=now_us
+            call.call, self._methods[path], call.message, remaining_ms=call.remaining_ms, now_us=now_us
         ):
-            return None, UNTRIED
-        self._calls[number] = done = self._world.loop.create_future()
+            return False
+        self._calls[call.call] = (respond, give_back)
         self._turn()
-        try:
-            response, tried = await asyncio.shield(done)
-        except asyncio.CancelledError:
+        return True
+
+    def forget(self, number: int) -> None:
+        """The call has its answer, or its client has gone."""
+        if self._calls.pop(number, None) is not None:
             self._router.forget(number, self._world.scheduler.now_us)
-            raise
-        self._world.transcript.count("commits_left_to_python" if response is None else "commits_without_python")
-        if any(table.queries for table in request.tables):
-            self._world.transcript.count("queries_left_to_python" if response is None else "queries_without_python")
-        return (None, tried) if response is None else (CrossShardResponse.FromString(response), UNTRIED)
+            self._world.loop.call_soon(self._turn)
 
     def set_connected(self, address: str, is_up: bool) -> None:
         link = list(self._world.nodes).index(address)
@@ -76,8 +78,14 @@ class CommitRouter:
                 world.before_message(self._gateway, request.kind)
                 if not self._gateway.is_dead:
                     world.delays.send(request.kind, partial(self._arrive, link, request), is_reply=False)
-        for number, *result in self._router.take_done():
-            self._calls.pop(number).set_result(result)
+        for number, response, tried in self._router.take_done():
+            if number not in self._calls:
+                continue
+            respond, give_back = self._calls[number]
+            if response is not None:
+                respond(response)
+            elif tried is not None:
+                give_back((tried[0], [NativeAttempt(*attempt) for attempt in tried[1]]))
         if self._timer is not None:
             self._timer.cancel()
         if due_us is not None:
@@ -86,10 +94,10 @@ class CommitRouter:
     def _arrive(self, link: int, request: Operation) -> None:
         if self._gateway.link_to(self._nodes[link].name).loses_messages:
             return
-        if request.call in self._decides:
-            return  # duplicates stand for retries, and the router never retries a decide
-        if request.kind in (DECIDE, DECIDE_QUERIED):
-            self._decides.add(request.call)
+        if request.call in self._commits:
+            return  # duplicates stand for retries, and the router never retries a write
+        if request.kind in COMMITTING:
+            self._commits.add(request.call)
         text = f"{OperationKind.Name(request.kind)} {request.call} {request.key!r} by the router"
         self._world.transcript.note(request.shard_id, text)
 
