@@ -306,12 +306,42 @@ def test_losers_of_a_race_do_not_queue(monkeypatch):
     with small_cluster(shards=8) as cluster:
         node = Node(cluster)
         query = blue_query(node)
-        calls = [begin(node, request_of(node, query, puts(b"b%d" % number, value=BLUE))) for number in range(32)]
+        calls = []
+        for number in range(32):
+            query.end += b"$"  # the gateway lets only commits with equal ranges wait for each other
+            calls.append(begin(node, request_of(node, query, puts(b"b%d" % number, value=BLUE))))
         cluster.wait(2_000)
         assert {call.result().status.code for call in calls} == {Status.OK}
         assert sum(call.result().succeeded for call in calls) == 1
         assert len(reserved) <= 2 * 8, "more than two commits have reserved all shards"
         assert not node.process.handler._shards.parking.reservations
+
+
+def race(node, *requests):
+    """Whether each of these concurrent commits succeeds, and the number of log entries that they need."""
+    before = sum(node.replica(index).applied_revision() for index in (0, 1))
+    calls = [begin(node, request) for request in requests]
+    node.cluster.wait(1_000)
+    assert {call.result().status.code for call in calls} == {Status.OK}
+    after = sum(node.replica(index).applied_revision() for index in (0, 1))
+    return [call.result().succeeded for call in calls], after - before
+
+
+def test_commits_that_add_to_one_range_take_turns_at_the_gateway(node):
+    query = blue_query(node)
+
+    def booking(index, value=BLUE):
+        return request_of(node, query, puts(new_key(index), value=value))
+
+    assert race(node, booking(0, RED), booking(1, RED))[0] == [True, True], "rows outside the range conflict with none"
+    failing = booking(0)
+    failing.tables[0].txn.compares.add(key=new_key(0), target="VERSION", version=1)
+    green = IndexRead(index_id=query.index_id, index="by_room", start=b"s:green#", end=b"s:green$")
+    winner = request_of(node, green, puts(new_key(0), value=b'{"room": "green"}'))
+    assert race(node, winner, winner)[0] == [True, True], "a repeated request gets its own commit"
+    assert race(node, failing, booking(1, RED))[0] == [False, True], "a rival that fails outdates nothing"
+    # The winner needs a prepare, a decide and a finish, and each loser only the record of its conflict.
+    assert race(node, booking(0), booking(1), booking(1)) == ([True, False, False], 3 + 2)
 
 
 def test_a_stuck_part_outside_the_range_delays_no_reservation(node):

@@ -28,7 +28,7 @@ _COMMIT_TIMES: Final = ("$created", "$updated")
 def extract(request: ExtractRequest, table_id: str) -> Iterator[ExtractResponse.Row]:
     """For the first rows of the request, and at least one. Raises InvalidArgument."""
     _check_request(request)
-    encoder = _encoder_of(request.index)
+    encoder = position_encoder(request.index)
     size = 0
     for row in request.rows:
         is_of_queue = has_tags(table_id) and row.key.startswith(QUEUE_PREFIX)
@@ -43,7 +43,7 @@ def add_heads(page: ScanResponse, index: IndexDefinition, ranges: QueryRanges, *
     """Replace the tails in `page.positions` with whole positions. The merge of a query with `any_of` drops the heads,
     so they are extracted from the values again, which `keys_only` then removes. Raises InvalidArgument if no
     transaction can have so many positions."""
-    encoder = _encoder_of(index)
+    encoder = position_encoder(index)
     tails = set(page.positions)
     by_tail = defaultdict[bytes | None, list[bytes]](list)
     count = 0
@@ -76,7 +76,7 @@ def _check_request(request: ExtractRequest) -> None:
             )
 
 
-def _encoder_of(index: IndexDefinition) -> IndexEncoder:
+def position_encoder(index: IndexDefinition) -> IndexEncoder:
     """Its entries have no prefix, and so are positions."""
     fields = [(field.path, field.type, field.default_part) for field in index.fields]
     list_at = next((place for place, field in enumerate(index.fields) if field.is_list), None)
@@ -86,3 +86,8 @@ def _encoder_of(index: IndexDefinition) -> IndexEncoder:
         return IndexEncoder.second(b"", fields, index.unique, list_at, skips_queues=False)
     except ValueError:
         raise InvalidArgument(f"index {index.name} has a field that its extraction cannot read") from None
+
+
+def has_commit_times(index: IndexDefinition) -> bool:
+    """Whether a row's position is known only at its commit."""
+    return any(field.path in _COMMIT_TIMES for field in index.fields)

@@ -63,6 +63,7 @@ from flotta_gateway.cross_shard.parts import (
     needs_no_locks,
     writes_to,
 )
+from flotta_gateway.cross_shard.range_writers import RangeTurn, RunningWriters
 from flotta_gateway.cross_shard.reservations import Reservations
 from flotta_gateway.dispatch.admission import AdmissionQueue, Flow
 from flotta_gateway.dispatch.node_call import RequestFailed
@@ -90,6 +91,7 @@ class CrossShardCommits:
         self._jitter = jitter
         self._limits = RequestLimits(value_bytes_max=value_bytes_max)
         self._fences: dict[int, int] = {}  # by group
+        self._writers: RunningWriters = {}
         # Only flows have a limit, so that attempts at a lost shard delay no others.
         self._attempts = AdmissionQueue(routing.clock)
 
@@ -111,7 +113,7 @@ class CrossShardCommits:
             request.retry_table_id = table_of(lost.shard_id)
         left_ms = max(0, deadline_ms - self._routing.clock.monotonic_ms())
         deadline_ms -= min(ANSWER_MS_MAX, left_ms * ANSWER_SHARE)
-        commit = _Commit(self._routing, self._scanner, self._jitter, self._fences, request, deadline_ms)
+        commit = _Commit(self._routing, self._scanner, self._jitter, self._fences, self._writers, request, deadline_ms)
         commit.attempts.in_doubt = lost is not None
         commit.is_counted = is_counted
         if locked_after_ms is not None and not request.shared_shards and not request.ticket:
@@ -130,6 +132,7 @@ class CrossShardCommits:
             text = f"the transaction may have committed: {failure.message}"
             raise RequestFailed(Failure(Fate.LOST, KvCode.TIMEOUT, text, shard_id=failure.shard_id)) from error
         finally:
+            commit.turn.leave()
             commit.reservations.release()
 
     def _can_attempt(self, request: CrossShardRequest) -> bool:
@@ -150,7 +153,7 @@ class CrossShardCommits:
         check_request(request, self._limits)
         if not request.ticket or not any(table.txn.success for table in request.tables):
             raise InvalidArgument("a reservation needs a ticket, and a step that writes")
-        commit = _Commit(self._routing, self._scanner, self._jitter, self._fences, request, deadline_ms)
+        commit = _Commit(self._routing, self._scanner, self._jitter, self._fences, self._writers, request, deadline_ms)
         try:
             return await commit.reserve()
         finally:
@@ -166,6 +169,7 @@ class _Commit:
         scanner: Scanner,
         jitter: Callable[[], float],
         fences: dict[int, int],
+        writers: RunningWriters,
         request: CrossShardRequest,
         deadline_ms: float,
     ) -> None:
@@ -186,7 +190,10 @@ class _Commit:
             routing, self._sender, self._breaker, self._random, fences, request, self._request_id
         )
         self.reservations = Reservations(routing, self._sender, request, deadline_ms)
-        self.waits = LockWaits(routing, scanner, self._sender, self.reservations, jitter, request, deadline_ms)
+        self.turn = RangeTurn(writers, request)
+        self.waits = LockWaits(
+            routing, scanner, self._sender, self.reservations, self.turn, jitter, request, deadline_ms
+        )
 
     def _random(self) -> bytes:
         return b"".join(int(self._jitter() * (1 << 32)).to_bytes(4, "big") for _ in range(2))
@@ -290,6 +297,7 @@ class _Commit:
 
     async def _conclude(self, verdict: Verdict, parts: Sequence[ShardPart]) -> CrossShardResponse:
         """Respond with a commit or a conflict."""
+        self.turn.leave(has_committed=verdict.kind == Verdict.COMMITTED)
         if self._request_id:
             self.reservations.disown()  # prepares and decides have ended the reservations
         if verdict.kind == Verdict.CONFLICT:

@@ -24,6 +24,7 @@ from flotta_proto.flotta.txn_pb2 import CommitResponse, CrossShardRequest, Txn
 from flotta_gateway.core.scans import PagePlan
 from flotta_gateway.cross_shard.part_sender import PartSender
 from flotta_gateway.cross_shard.parts import ShardPart
+from flotta_gateway.cross_shard.range_writers import RangeTurn
 from flotta_gateway.cross_shard.reservations import Reservations
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.routing import Routing
@@ -31,6 +32,7 @@ from flotta_gateway.scans.scanner import Scanner
 
 BACKOFF_MS_MAX: Final = 250
 CHECK_MS: Final = 100  # for a check of reads, beyond the time of the last attempt
+RIVAL_MS_MAX: Final = 2_000  # for a commit of this gateway that writes into the same range
 RECOUNTED_MAX: Final = 3  # queries of one request
 
 
@@ -51,14 +53,17 @@ class LockWaits:
         scanner: Scanner,
         sender: PartSender,
         reservations: Reservations,
+        turn: RangeTurn,
         jitter: Callable[[], float],
         request: CrossShardRequest,
         deadline_ms: float,
     ) -> None:
         self._clock = routing.clock
+        self._maps = routing.maps
         self._scanner = scanner
         self._sender = sender
         self._reservations = reservations
+        self._turn = turn
         self._jitter = jitter
         self._request = request
         self._deadline_ms = deadline_ms
@@ -73,7 +78,7 @@ class LockWaits:
     async def wait(self, parts: Sequence[ShardPart], retries: int) -> NextStep:
         """Wait until the next attempt is likely to pass."""
         if not self.locks_met:
-            return NextStep.ATTEMPT
+            return NextStep.CONFLICT if await self._loses_to_rival(parts) else NextStep.ATTEMPT
         has_reads = any(part.txn.compares or part.queries for part in parts)
         if has_reads:
             await asyncio.sleep(min(self._attempt_ms, BACKOFF_MS_MAX, self._left_ms() / 4) / 1000)
@@ -88,6 +93,12 @@ class LockWaits:
             reservations.release()
             return NextStep.CONFLICT
         return NextStep.ATTEMPT if await reservations.queue(later, retries) else NextStep.RESTART
+
+    async def _loses_to_rival(self, parts: Sequence[ShardPart]) -> bool:
+        """A commit in one shard takes no lock, and others wait for one with a reservation."""
+        if len(parts) == 1 or self._reservations.ticket:
+            return False
+        return await self._turn.is_outdated_by_rival(self._maps.current, min(RIVAL_MS_MAX, self._left_ms() / 4))
 
     def _left_ms(self) -> float:
         return self._deadline_ms - self._clock.monotonic_ms()
