@@ -482,6 +482,15 @@ def test_failed_acknowledgement_finishes_in_the_background(client, queue, fail_o
     job.ack()
 
 
+def test_failed_close_promises_no_further_attempts(queue, fail_once, caplog):
+    queue.put(1)
+    with queue.consume(lease_ms=3_600_000) as consumer:
+        job = take(consumer)
+        fail_once(job_keeper, "commit_unchanged", UnavailableError("down"))
+    assert "leaves its lease to expire: down" in caplog.text and "keeps trying" not in caplog.text
+    assert not job.is_held
+
+
 def test_dropped_and_overdue_jobs_are_retried(queue):
     queue.put(1)
     take(queue.consume())

@@ -167,7 +167,8 @@ class AsyncJobKeeper:
                 holds = self.ledger.decide(holds, decision)
             await in_commits(holds, self._commit)
         except CLUSTER_FAILURES as error:
-            raise OutcomeUnknownError(f"{error}; the consumer keeps trying until it is closed") from error
+            outlook = "" if self._closed.is_set() else "; the consumer keeps trying until it is closed"
+            raise OutcomeUnknownError(f"{error}{outlook}") from error
         finally:
             for hold in holds:
                 hold.is_deferred = hold.decision is not None
