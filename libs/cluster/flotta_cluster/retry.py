@@ -13,6 +13,7 @@ Invariants:
   UNAVAILABLE. After a backoff, NOT_LEADER has that effect too: the node may be cut off, and know no better. If there is
   no replica that was not tried, and in all other cases, there is a backoff first.
 - No attempt starts after the caller's deadline, and there are at most `attempts_max`.
+- A request that has waited long, and is not in doubt, gets its answer well before its deadline.
 """
 
 from __future__ import annotations
@@ -38,6 +39,10 @@ PAUSE_MS_MIN = 2  # a pause leaves at least this time for the next attempt
 # A node waits at a lock for most of the time that is left. With less than this, its reply could miss the deadline, and
 # the client would get TIMEOUT instead of the reason.
 LOCKED_MS_MIN = 800
+# A request gives up this share of its pauses before its deadline. Otherwise all requests of a burst would retry ever
+# faster, and their refusals would leave together, too late to tell the clients that nothing was written.
+GIVE_UP_SHARE = 0.05
+GIVE_UP_MS_MAX = 250  # the SDK makes no further attempt with less
 MAY_HAVE_HAPPENED = "; the write may have happened"  # ends the message of a write that has timed out
 
 _CERTAINLY_NOT = frozenset({KvCode.UNAVAILABLE, KvCode.NOT_LEADER, KvCode.SHARD_MOVED})
@@ -136,6 +141,7 @@ class AttemptHistory:
     in_doubt: bool = False
     tried: tuple[str, ...] = ()  # addresses tried since the last pause
     met_lock: bool = False  # a node has reported a lock, in the latest attempts without a pause
+    paused_ms: int = 0  # the planned length of all pauses
 
 
 NO_ATTEMPTS = AttemptHistory()
@@ -199,9 +205,11 @@ def decide(
         return final_answer(history, failure)
     if resend := _resend_at_once(history, failure, alternatives, write=write):
         return resend
+    if not history.in_doubt and remaining_ms < min(GIVE_UP_SHARE * history.paused_ms, GIVE_UP_MS_MAX):
+        return final_answer(history, failure)
     delay_ms = min(pause_ms(history.pauses, jitter), int(remaining_ms / 2))
     return Resend(
-        replace(history, pauses=history.pauses + 1, tried=()),
+        _after_pause(history, delay_ms),
         delay_ms=delay_ms,
         hint=failure.new_node_hint or failure.leader_hint,
         refresh=True,
@@ -231,7 +239,11 @@ def _wait_out(history: AttemptHistory, overload: Failure, remaining_ms: float, j
     delay_ms = max(usual_ms, overload.retry_after_ms)
     if remaining_ms < delay_ms + PAUSE_MS_MIN:
         return final_answer(history, overload)
-    return Resend(replace(history, pauses=history.pauses + 1, tried=()), delay_ms=delay_ms)
+    return Resend(_after_pause(history, delay_ms), delay_ms=delay_ms)
+
+
+def _after_pause(history: AttemptHistory, delay_ms: int) -> AttemptHistory:
+    return replace(history, pauses=history.pauses + 1, tried=(), paused_ms=history.paused_ms + delay_ms)
 
 
 def pause_ms(pauses: int, jitter: float) -> int:

@@ -113,6 +113,27 @@ def test_backoff_grows_and_ends_before_the_deadline(
         assert decision.delay_ms <= 1250
 
 
+@pytest.mark.parametrize(
+    ("timeout_ms", "in_doubt", "least_ms", "most_ms"),
+    [
+        (200, False, 4, 10),
+        (1_000, False, 23, 50),
+        (5_000, False, 115, 250),
+        (60_000, False, 125, 250),
+        (5_000, True, 0, 4),
+    ],
+)
+def test_unsent_write_is_refused_in_time_for_its_client_to_hear_it(timeout_ms, in_doubt, least_ms, most_ms) -> None:
+    """Only a write in doubt gains from the last moments."""
+    failure = Failure(Fate.NOT_SENT, KvCode.UNAVAILABLE, "refused", NODES[0])
+    history, remaining_ms = AttemptHistory(in_doubt=in_doubt), timeout_ms
+    how = {"write": True, "deduplicated": True, "alternatives": NODES[:1], "jitter": 0.5}
+    while isinstance(decision := decide(history, failure, remaining_ms=remaining_ms, **how), Resend):
+        history, remaining_ms = decision.history, remaining_ms - decision.delay_ms
+    assert least_ms <= remaining_ms < most_ms
+    assert may_have_happened(decision.failure) == in_doubt
+
+
 @given(stories(retry.ATTEMPTS_MAX))
 def test_attempts_are_bounded(story: list[Failure]) -> None:
     history = NO_ATTEMPTS
