@@ -220,11 +220,11 @@ class RequestRules:
     def check_context(context: bytes, scan_options: bytes) -> None:
         """Check a `RequestContext`, and the `ReadOptions` of a scan."""
     @staticmethod
-    def check_txn(txn: bytes, value_bytes_max: int, is_part: bool) -> tuple[bytes, bool, bool, bool, bool]:
-        """Returns its first key, and whether it writes, makes rows, has extended puts, and restores rows."""
+    def check_txn(txn: bytes, value_bytes_max: int, is_part: bool) -> tuple[bytes, bool, bool, int]:
+        """Returns its first key, whether it writes and makes rows, and the version of `kv.txn` that it needs."""
     @staticmethod
     def is_simple_txn(txn: bytes) -> bool:
-        """Whether a lane may take it: it is valid and writes, has no range, and returns and restores no row."""
+        """Whether a lane may take it: it is valid and writes, has no range, and returns no row."""
     @staticmethod
     def check_key(key: bytes) -> None: ...
     @staticmethod
@@ -1270,6 +1270,7 @@ class FastPathLanes:
         value_bytes_max: int,
         takes_parts: bool = False,
         has_unique_index: bool = False,
+        txn_version_max: int = 2,
         strict_indexes: Sequence[IndexEncoder] = ...,
         shard_index: int = 0,
         shard_count: int = 0,

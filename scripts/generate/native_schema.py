@@ -14,12 +14,13 @@ from scripts.generate.python_constants import PythonConstants
 
 # Rust module: message or enum. If one piece of code serves several, they must agree on the numbers that it uses.
 TYPES = {
-    "add_step": "flotta.txn.v1.AddStep",
+    "add_step": "flotta.txn.v1.AddStep flotta.txn.v1.BoundedAddStep",
     "armada_key_value": "mvcc.v1.KeyValue",
     "armada_range": "regatta.v1.RangeResponse",
     "batch_request": "flotta.kv.v1.BatchRequest",
     "batch_response": "flotta.kv.v1.BatchResponse",
     "batch_item": "flotta.kv.v1.BatchItem flotta.kv.v1.BatchResult flotta.storage.v1.OperationKind",
+    "bounded_add": "flotta.txn.v1.BoundedAddStep",
     "call_done": "flotta.calls.v1.CallDone",
     "call_round": "flotta.calls.v1.CallRound",
     "change": "flotta.watch.v1.Change",

@@ -22,6 +22,7 @@ from flotta.changes import Change
 from flotta.errors import (
     AlreadyExistsError,
     BatchError,
+    BoundError,
     CompactedError,
     DecodeError,
     DuplicateError,
@@ -128,6 +129,7 @@ __all__ = [
     "AsyncTransactionIndex",
     "AsyncWatch",
     "BatchError",
+    "BoundError",
     "Call",
     "Change",
     "Client",

@@ -136,6 +136,19 @@ class DuplicateError(PreconditionFailedError):
         self.index = index
 
 
+class BoundError(PreconditionFailedError):
+    """An add or an increment would take the counter under `key` in `table` beyond its `min` or `max`. `value` is the
+    counter before that add."""
+
+    reason = ErrorReason.OUT_OF_BOUNDS
+
+    def __init__(self, message: str, *, shard_id: str = "", table: str = "", key: bytes = b"", value: int = 0) -> None:
+        super().__init__(message, shard_id=shard_id)
+        self.table = table
+        self.key = key
+        self.value = value
+
+
 class UpgradeRequiredError(PreconditionFailedError):
     """A server runs a release that is too old for this client or request. Nothing was written."""
 

@@ -60,6 +60,8 @@ class ErrorReason(StrEnum):
     """A transaction across shards has locked a key."""
     NOT_A_NUMBER = "NOT_A_NUMBER"
     """The value to increment is not a whole number."""
+    OUT_OF_BOUNDS = "OUT_OF_BOUNDS"
+    """An add or an increment would take a counter below its `min`, or above its `max`."""
     REQUEST_ID_REUSED = "REQUEST_ID_REUSED"
     """The request id was used for a different write."""
     REQUEST_ID_UNTIMELY = "REQUEST_ID_UNTIMELY"
@@ -205,6 +207,10 @@ class ErrorInfo(NamedTuple):
     field: str = ""  # of the request
     size: int = 0  # of the field, if that exceeds `limit`
     limit: int = 0
+    # Of an add that its row has refused. Only a status in a response has these.
+    table: str = ""
+    key: bytes = b""
+    value: str = ""  # the counter, if the sum is out of bounds
 
     def without_field(self, message: str) -> str:
         """The refusal's message without a leading `field: `, for readers who did not write the request's fields."""
@@ -212,7 +218,9 @@ class ErrorInfo(NamedTuple):
 
     @classmethod
     def of_message(cls, message: gateway_pb2.ErrorInfo) -> ErrorInfo:
-        return cls(message.reason, message.field, message.size, message.limit)
+        return cls(
+            message.reason, message.field, message.size, message.limit, message.table, message.key, message.value
+        )
 
     def to_message(self) -> gateway_pb2.ErrorInfo | None:
         """The protobuf form. None if nothing is known, which leaves a message's field unset."""
@@ -220,7 +228,7 @@ class ErrorInfo(NamedTuple):
             return None
         from flotta_proto.kvdb import gateway_pb2  # slow to import, and `errors.py` imports this module
 
-        return gateway_pb2.ErrorInfo(reason=self.reason, field=self.field, size=self.size, limit=self.limit)
+        return gateway_pb2.ErrorInfo(**self._asdict())
 
     @classmethod
     def of_trailers(cls, trailer: Callable[[str], str | None]) -> ErrorInfo:
@@ -230,7 +238,7 @@ class ErrorInfo(NamedTuple):
 
     def to_trailers(self) -> list[tuple[str, str]]:
         """gRPC's metadata is printable ASCII, so a field with another name is left out."""
-        texts = [(name, str(value)) for name, value in zip(_TRAILERS, self, strict=True) if value]
+        texts = [(name, str(value)) for name, value in zip(_TRAILERS, self, strict=False) if value]
         return [(name, text) for name, text in texts if text.isascii() and text.isprintable()]
 
 

@@ -36,6 +36,7 @@ class Feature(enum.Enum):
     PRIVATE_MAP = 37, "a shard map that needs a permission"  # stores nothing; 0.10.0 reads it without a token
     LOGGED_RULES = 37, "read-only tables in the logs of their shards"
     CREATION_TIMES = 37, "the step restore"
+    BOUNDED_ADDS = 37, "t.add and bounds on increments"
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level

@@ -28,6 +28,7 @@ const LANE: Lane = Lane {
     ids_until_ms: 500,
     no_untimed_ids_at: None,
     promoted_ms: 100,
+    txn_version_max: 3,
     takes_parts: true,
     has_unique_index: false,
     strict_indexes: Vec::new(),

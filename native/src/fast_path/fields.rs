@@ -22,15 +22,15 @@ pub fn read<const N: usize>(message: &[u8], numbers: [u64; N]) -> Checked<[Field
 }
 
 /// Like `read`, for a message whose bytes are logged and fingerprinted, so that it must have only one encoding. A field
-/// with its default value must be absent, unless it is the `optional` one.
-pub fn read_canonical<const N: usize>(
-    message: &[u8],
+/// with its default value must be absent, unless it is `optional`.
+pub fn read_canonical<'a, const N: usize>(
+    message: &'a [u8],
     numbers: [u64; N],
-    optional: u64,
-) -> Checked<[Field<'_>; N]> {
+    optional: &[u64],
+) -> Checked<[Field<'a>; N]> {
     for field in canonical(message) {
         let (number, value) = field?;
-        if number != optional && matches!(value, Value::Number(0) | Value::Bytes([])) {
+        if !optional.contains(&number) && matches!(value, Value::Number(0) | Value::Bytes([])) {
             return Err(ENCODING);
         }
     }
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     fn pair(message: &[u8]) -> Checked<(u64, &[u8])> {
-        let [number, bytes] = read_canonical(message, [1, 2], 2)?;
+        let [number, bytes] = read_canonical(message, [1, 2], &[2])?;
         Ok((number.number()?, bytes.bytes()?))
     }
 

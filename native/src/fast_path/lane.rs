@@ -24,6 +24,8 @@ pub struct Lane {
     pub no_untimed_ids_at: Option<u64>,
     /// When the table stopped being a mirror. Python checks request ids with an earlier time.
     pub promoted_ms: u64,
+    /// The newest version of `kv.txn` whose steps all replicas know.
+    pub txn_version_max: u8,
     /// Whether Python would log any valid step of a two-phase commit as it is.
     pub takes_parts: bool,
     /// A unique index may refuse any put, so none is answered before it is applied.

@@ -239,6 +239,7 @@ mod tests {
             ids_until_ms: 0,
             no_untimed_ids_at: None,
             promoted_ms: 0,
+            txn_version_max: 3,
             takes_parts: true,
             has_unique_index: false,
             strict_indexes: Vec::new(),

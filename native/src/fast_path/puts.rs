@@ -10,7 +10,7 @@ use crate::kv::commit_messages::{read_finish, Decide, Part};
 use crate::kv::entry::{Write, FORMAT};
 use crate::kv::ids::attempt_ms;
 use crate::kv::index::CurrentEncoder;
-use crate::kv::txn::{has_extended_puts, txn_entry};
+use crate::kv::txn::{txn_entry, version_of_txn};
 use crate::proto::{bytes_in, bytes_of, put_bytes, put_number, Fields, Value};
 use crate::schema::{kind, operation, operation_frame, part_request};
 use std::sync::Arc;
@@ -110,7 +110,10 @@ impl<'a> Put<'a> {
         if !lane.reserved_keys.is_empty() && (self.ticket != 0 || !is_free(&self.key)) {
             return false;
         }
-        let txn_fits = |txn: CheckedTxn<'_>| txn.is_simple() && txn.keys.iter().all(is_free);
+        let txn_fits = |txn: CheckedTxn<'_>| {
+            let knows_steps = txn.version <= lane.txn_version_max;
+            knows_steps && txn.is_simple() && txn.keys.iter().all(is_free)
+        };
         let part_fits = |part: Part<'_>| {
             let is_for_lane = lane.takes_parts && part.group == lane.group;
             is_for_lane && simple_part(part.txn, lane.value_bytes_max).is_some_and(txn_fits)
@@ -145,12 +148,14 @@ impl<'a> Put<'a> {
         let WriteOptions { ttl_ms, if_version_equals, if_not_exists } = self.options;
         let step =
             |name: &[u8]| [&[FORMAT][..], &stamp_ms.to_be_bytes(), &[name.len() as u8], name, value].concat();
-        let is_extended = || has_extended_puts(bytes_in(value, part_request::TXN));
+        let txn_version = || version_of_txn(bytes_in(value, part_request::TXN));
         match self.kind {
             kind::TXN => return txn_entry(stamp_ms, epoch, key, request_id, value),
-            kind::PREPARE if is_extended() => return step(b"kv.prepare@4"),
+            kind::PREPARE if txn_version() == 3 => return step(b"kv.prepare@5"),
+            kind::PREPARE if txn_version() == 2 => return step(b"kv.prepare@4"),
             kind::PREPARE => return step(b"kv.prepare@2"),
-            kind::DECIDE | kind::DECIDE_QUERIED if is_extended() => return step(b"kv.decide@4"),
+            kind::DECIDE | kind::DECIDE_QUERIED if txn_version() == 3 => return step(b"kv.decide@5"),
+            kind::DECIDE | kind::DECIDE_QUERIED if txn_version() == 2 => return step(b"kv.decide@4"),
             kind::DECIDE_QUERIED => return step(b"kv.decide@3"),
             kind::DECIDE => return step(b"kv.decide@2"),
             kind::FINISH => return step(b"kv.finish@1"),

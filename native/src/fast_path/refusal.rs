@@ -24,6 +24,7 @@ pub enum Rule {
     UnorderedTarget,
     DigestSize,
     ReversedRange,
+    ReversedBounds,
     UnlessKey,
     SumTooLarge,
     Zero,

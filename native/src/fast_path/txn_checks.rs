@@ -2,14 +2,15 @@
 
 use super::fields::{canonical, read_canonical, Field};
 use super::refusal::{Checked, Refusal, Rule, ENCODING};
+use crate::kv::txn::version_of_step;
 use crate::limits::{
     DIGEST_BYTES, KEY_BYTES_MAX, NUMBER_BYTES_MAX, RANGES_MAX, SIMPLE_TXN_BYTES_MAX, SIMPLE_TXN_ITEMS_MAX,
     STEPS_MAX, TTL_MS_MAX,
 };
-use crate::proto::{bytes_in, Fields};
+use crate::proto::{bytes_in, from_zigzag, Fields};
 use crate::schema::{
-    add_step, compare, delete_step, get_step, put_plain, put_step, put_unless, relation, restore_step, step,
-    target, touch_step, txn,
+    add_step, bounded_add, compare, delete_step, get_step, put_plain, put_step, put_unless, relation,
+    restore_step, step, target, touch_step, txn,
 };
 use std::collections::HashSet;
 
@@ -23,8 +24,8 @@ pub struct CheckedTxn<'a> {
     /// Or rewrites existing ones.
     pub makes_rows: bool,
     pub returns_rows: bool,
-    pub has_extended_puts: bool,
-    pub restores: bool,
+    /// The oldest version of `kv.txn` that has all its steps.
+    pub version: u8,
 }
 
 /// A compare or a step.
@@ -102,7 +103,7 @@ fn within(list: &'static str, place: usize) -> impl Fn(Refusal) -> Refusal {
 impl<'a> CheckedTxn<'a> {
     /// Whether a lane may take it. The replies to a lane's writes share one frame, so none may have rows.
     pub fn is_simple(&self) -> bool {
-        self.writes && self.ranges == 0 && !self.returns_rows && !self.restores
+        self.writes && self.ranges == 0 && !self.returns_rows
     }
 
     fn add(&mut self, item: &Item<'a>) {
@@ -111,8 +112,7 @@ impl<'a> CheckedTxn<'a> {
         self.writes |= !matches!(item.kind, 0 | step::GET);
         self.makes_rows |= !matches!(item.kind, 0 | step::GET | step::DELETE);
         self.returns_rows |= item.returns_rows;
-        self.has_extended_puts |= matches!(item.kind, step::REWRITE | step::PUT_UNLESS);
-        self.restores |= item.kind == step::RESTORE;
+        self.version = self.version.max(version_of_step(item.kind));
     }
 }
 
@@ -140,7 +140,7 @@ fn read_compare(message: &[u8]) -> Checked<Item<'_>> {
         compare::VERSION,
     ];
     let [key, range_end, target, relation, value, version] =
-        read_canonical(message, numbers, compare::RANGE_END)?;
+        read_canonical(message, numbers, &[compare::RANGE_END])?;
     let (target, relation, value_bytes) = (target.number()?, relation.number()?, value.bytes()?.len());
     version.number()?;
     Rule::UnknownValue.at_most("target", target, target::ROWS)?;
@@ -186,19 +186,17 @@ fn read_step(message: &[u8], value_bytes_max: usize) -> Checked<Item<'_>> {
         }
         step::DELETE => {
             let numbers = [delete_step::KEY, delete_step::RANGE_END, delete_step::PREVIOUS];
-            let [key, range_end, previous] = read_canonical(content, numbers, delete_step::RANGE_END)?;
+            let [key, range_end, previous] = read_canonical(content, numbers, &[delete_step::RANGE_END])?;
             let fits_part = !range_end.is_present() && !previous.is_present();
             Item { returns_rows: previous.flag()?, fits_part, ..read_keys(key, Some(range_end))? }
         }
         step::ADD => {
-            let [key, number] = read_canonical(content, [add_step::KEY, add_step::NUMBER], 0)?;
-            let item = read_keys(key, None)?;
-            number.number()?;
-            Rule::SumTooLarge.at_most("value", NUMBER_BYTES_MAX, value_bytes_max)?;
-            item
+            let [key, number] = read_canonical(content, [add_step::KEY, add_step::NUMBER], &[])?;
+            read_add(key, number, value_bytes_max)?
         }
+        step::BOUNDED_ADD => read_bounded_add(content, value_bytes_max)?,
         step::TOUCH => {
-            let [key, ttl_ms] = read_canonical(content, [touch_step::KEY, touch_step::TTL_MS], 0)?;
+            let [key, ttl_ms] = read_canonical(content, [touch_step::KEY, touch_step::TTL_MS], &[])?;
             let item = read_keys(key, None)?;
             Rule::NumberTooLarge.at_most("ttl_ms", ttl_ms.number()?, TTL_MS_MAX)?;
             item
@@ -211,11 +209,29 @@ fn read_step(message: &[u8], value_bytes_max: usize) -> Checked<Item<'_>> {
 /// All kinds of puts have the same three fields, and a fourth with the number `last`.
 fn read_put(message: &[u8], last: u64, value_bytes_max: usize) -> Checked<(Item<'_>, Field<'_>)> {
     let numbers = [put_step::KEY, put_step::VALUE, put_step::TTL_MS, last];
-    let [key, value, ttl_ms, last] = read_canonical(message, numbers, 0)?;
+    let [key, value, ttl_ms, last] = read_canonical(message, numbers, &[])?;
     let item = read_keys(key, None)?;
     Rule::ValueTooLarge.at_most("value", value.bytes()?.len(), value_bytes_max)?;
     Rule::NumberTooLarge.at_most("ttl_ms", ttl_ms.number()?, TTL_MS_MAX)?;
     Ok((item, last))
+}
+
+fn read_add<'a>(key: Field<'a>, number: Field<'a>, value_bytes_max: usize) -> Checked<Item<'a>> {
+    let item = read_keys(key, None)?;
+    number.number()?;
+    Rule::SumTooLarge.at_most("value", NUMBER_BYTES_MAX, value_bytes_max)?;
+    Ok(item)
+}
+
+fn read_bounded_add(message: &[u8], value_bytes_max: usize) -> Checked<Item<'_>> {
+    let numbers = [add_step::KEY, add_step::NUMBER, bounded_add::TTL_MS, bounded_add::MIN, bounded_add::MAX];
+    let [key, number, ttl_ms, min, max] =
+        read_canonical(message, numbers, &[bounded_add::MIN, bounded_add::MAX])?;
+    let item = read_add(key, number, value_bytes_max)?;
+    Rule::NumberTooLarge.at_most("ttl_ms", ttl_ms.number()?, TTL_MS_MAX)?;
+    let is_ordered = from_zigzag(min.number()?) <= from_zigzag(max.number()?);
+    Rule::ReversedBounds.require("min", is_ordered || !min.is_present() || !max.is_present())?;
+    Ok(Item { fits_part: true, ..item })
 }
 
 fn read_get(message: &[u8]) -> Checked<Item<'_>> {
@@ -229,7 +245,7 @@ fn read_get(message: &[u8]) -> Checked<Item<'_>> {
         get_step::COUNT_ONLY,
     ];
     let [key, range_end, limit, bytes_max, flags @ ..] =
-        read_canonical(message, numbers, get_step::RANGE_END)?;
+        read_canonical(message, numbers, &[get_step::RANGE_END])?;
     limit.narrow(u32::MAX)?;
     bytes_max.narrow(u32::MAX)?;
     for flag in flags {

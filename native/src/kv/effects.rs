@@ -21,11 +21,17 @@ pub fn keeps_shard_state(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bo
     let is_well_formed = match effects.ids {
         None => Some(()),
         Some(IdCommand::Write1) => Write::of(entry).map(|write| note(write.key, write.request_id)),
-        Some(IdCommand::Txn1 | IdCommand::Txn2) => {
+        Some(IdCommand::Txn1 | IdCommand::Txn2 | IdCommand::Txn3) => {
             key_and_id(args).map(|(key, request_id)| note(key, request_id))
         }
         Some(IdCommand::Calls1) => note_calls(args, note),
-        Some(IdCommand::Decide1 | IdCommand::Decide2 | IdCommand::Decide3 | IdCommand::Decide4) => {
+        Some(
+            IdCommand::Decide1
+            | IdCommand::Decide2
+            | IdCommand::Decide3
+            | IdCommand::Decide4
+            | IdCommand::Decide5,
+        ) => {
             note(bytes_in(args, decide::KEY), bytes_in(args, decide::REQUEST_ID));
             Some(())
         }

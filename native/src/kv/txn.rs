@@ -4,16 +4,29 @@ use super::entry::{blake2b, head};
 use crate::proto::{bytes_of, Fields};
 use crate::schema::{step, txn};
 
-/// Whether a serialised transaction needs `kv.txn@2`, `kv.prepare@4` or `kv.decide@4`.
-pub fn has_extended_puts(message: &[u8]) -> bool {
+/// The oldest version of `kv.txn` that has this kind of step. Prepares and decides follow it: see `apply/parts.rs`.
+pub fn version_of_step(kind: u64) -> u8 {
+    match kind {
+        step::REWRITE | step::PUT_UNLESS => 2,
+        step::RESTORE | step::BOUNDED_ADD => 3,
+        _ => 1,
+    }
+}
+
+/// The oldest version of `kv.txn` that has all steps of a serialised transaction.
+pub fn version_of_txn(message: &[u8]) -> u8 {
     let steps = bytes_of(message, txn::SUCCESS).chain(bytes_of(message, txn::FAILURE));
-    let mut fields = steps.filter_map(|step| Fields(step).next()?);
-    fields.any(|(kind, _)| matches!(kind, step::REWRITE | step::PUT_UNLESS))
+    let fields = steps.filter_map(|step| Fields(step).next()?);
+    fields.map(|(kind, _)| version_of_step(kind)).max().unwrap_or(1)
 }
 
 /// The log entry of a checked transaction.
 pub fn txn_entry(stamp_ms: u64, epoch: u64, key: &[u8], request_id: &[u8], txn: &[u8]) -> Vec<u8> {
-    let name = if has_extended_puts(txn) { b"kv.txn@2" } else { b"kv.txn@1" };
+    let name = match version_of_txn(txn) {
+        1 => b"kv.txn@1",
+        2 => b"kv.txn@2",
+        _ => b"kv.txn@3",
+    };
     let mut entry = head(stamp_ms, name, 0, epoch, key.len() + request_id.len() + txn.len());
     entry.extend([key, request_id].iter().flat_map(|part| (part.len() as u16).to_be_bytes()));
     entry.extend_from_slice(key);

@@ -52,15 +52,10 @@ impl RequestRules {
     }
 
     #[staticmethod]
-    fn check_txn(
-        txn: &[u8],
-        value_bytes_max: usize,
-        is_part: bool,
-    ) -> PyResult<(&[u8], bool, bool, bool, bool)> {
+    fn check_txn(txn: &[u8], value_bytes_max: usize, is_part: bool) -> PyResult<(&[u8], bool, bool, u8)> {
         let check = if is_part { txn_checks::check_part } else { txn_checks::check_txn };
-        let CheckedTxn { keys, writes, makes_rows, has_extended_puts, restores, .. } =
-            check(txn, value_bytes_max)?;
-        Ok((keys[0], writes, makes_rows, has_extended_puts, restores))
+        let CheckedTxn { keys, writes, makes_rows, version, .. } = check(txn, value_bytes_max)?;
+        Ok((keys[0], writes, makes_rows, version))
     }
 
     #[staticmethod]

@@ -49,7 +49,7 @@ impl FastPathLanes {
 
     #[pyo3(signature = (
         shard_id, group, *, epoch, applied, unlocked, revision_base, group_ms, ids_until_ms, promoted_ms,
-        time_ms, stamp_ms, value_bytes_max, takes_parts=false, has_unique_index=false,
+        time_ms, stamp_ms, value_bytes_max, takes_parts=false, has_unique_index=false, txn_version_max=2,
         strict_indexes=Vec::new(), shard_index=0, shard_count=0, has_tags=false, reserved_keys=BTreeSet::new(),
         no_untimed_ids_at=None, now_us=None
     ))]
@@ -70,6 +70,7 @@ impl FastPathLanes {
         value_bytes_max: usize,
         takes_parts: bool,
         has_unique_index: bool,
+        txn_version_max: u8,
         strict_indexes: Vec<PyRef<'_, IndexEncoder>>,
         shard_index: u64,
         shard_count: u64,
@@ -94,6 +95,7 @@ impl FastPathLanes {
             ids_until_ms,
             no_untimed_ids_at,
             promoted_ms,
+            txn_version_max,
             takes_parts,
             has_unique_index,
             strict_indexes,

@@ -80,6 +80,8 @@ class ClientErrors:
     def call_failed(self, failure: Failure, table: str, credential: str) -> None:
         if failure.code is KvCode.NOT_FOUND:  # a storage node says so only about keys
             return
+        if failure.info.reason == ErrorReason.OUT_OF_BOUNDS:  # a full quota is an answer that its client expects
+            return
         cause = _Cause(failure.code, failure.info.reason, table[:NAME_CHARS_MAX])
         self._record(cause, _Example(failure.code.name, failure.message, failure.info, credential, ""))
 

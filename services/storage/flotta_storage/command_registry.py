@@ -84,7 +84,7 @@ COMMANDS: Final = (
     LogCommand(WRITE, 1, Effect.RECORDS_IDS),
     LogCommand(TXN, 1, Effect.RECORDS_IDS),
     LogCommand(TXN, 2, Effect.RECORDS_IDS),
-    LogCommand(TXN, 3, Effect.CHANGES_SHARD, feature=Feature.CREATION_TIMES),  # too rare for the fast path
+    LogCommand(TXN, 3, Effect.RECORDS_IDS, feature=Feature.CREATION_TIMES),
     LogCommand(CALLS, 1, Effect.RECORDS_IDS, apply_calls),
     LogCommand(TAKE, 1, Effect.RECORDS_IDS),
     LogCommand(CLEAR, 1, Effect.CLEARS_RANGES, apply_clears),
@@ -93,10 +93,12 @@ COMMANDS: Final = (
     LogCommand(PREPARE, 2, _PREPARE_EFFECTS),
     LogCommand(PREPARE, 3, _PREPARE_EFFECTS),
     LogCommand(PREPARE, 4, _PREPARE_EFFECTS),
+    LogCommand(PREPARE, 5, _PREPARE_EFFECTS, feature=Feature.BOUNDED_ADDS),
     LogCommand(DECIDE, 1, _DECIDE_EFFECTS),
     LogCommand(DECIDE, 2, _DECIDE_EFFECTS),
     LogCommand(DECIDE, 3, _DECIDE_EFFECTS),
     LogCommand(DECIDE, 4, _DECIDE_EFFECTS),
+    LogCommand(DECIDE, 5, _DECIDE_EFFECTS, feature=Feature.BOUNDED_ADDS),
     LogCommand(FINISH, 1, Effect.PASSES_LOCKS),
     LogCommand(FENCE, 1, Effect.NONE, one_by_one(fence)),
     # Expiry

@@ -17,7 +17,8 @@ EXCEPTIONS = """
     primatomic.Client.read_memory | length=None
     Table.delete Session.delete Delete Table.put Session.put Put | if_version=None
     Table.put Session.put Put Table.put_many Table.update Table.increment | ttl_ms=None
-    Transaction.put Transaction.update Transaction.increment Conditional.put | ttl_ms=None
+    Transaction.put Transaction.update Transaction.increment Transaction.add Conditional.put | ttl_ms=None
+    Table.increment Transaction.increment Transaction.add Conditional.increment | min=None min=zero max=None
     Table.scan Snapshot.scan Transaction.scan Index.scan TransactionIndex.scan | offset=None offset=zero
     primatomic.Client.read_memory | offset=None offset=zero
     Index.scan Index.count TransactionIndex.scan TransactionIndex.count | start=empty
@@ -66,6 +67,8 @@ NARROWING: dict[str, Any] = {
     **dict.fromkeys(("dry_run", "keys_only", "head_only", "dead"), True),
     "if_version": 10**9,
     "ttl_ms": 3_600_000,
+    "min": 10**9,
+    "max": -1,
     "length": 5,
     "dedup": "once",
     "state": "dead",
@@ -160,7 +163,7 @@ def row_of(site: Site, name: str) -> dict[str, Any]:
     }
     for method in ("Table.index", "Snapshot.index", "Transaction.index"):
         rows[method] = {"name": "name"}
-    for method in ("Table.increment", "Conditional.increment", "Transaction.increment"):
+    for method in ("Table.increment", "Conditional.increment", "Transaction.increment", "Transaction.add"):
         rows[method] = {"key": "counter"}
     for method in ("Index.scan", "Index.count", "TransactionIndex.scan", "TransactionIndex.count"):
         rows[method] = {"values": []}

@@ -9,10 +9,12 @@ from __future__ import annotations
 import dataclasses
 import json
 import re
+from contextlib import nullcontext
+from functools import partial
 
 import grpc.aio
 import pytest
-from flotta import IndexField
+from flotta import IndexField, PreconditionFailedError
 from flotta_cluster.features import FLOOR, Feature
 from flotta_consensus.levels import LEVEL
 from flotta_coordinator import store
@@ -122,6 +124,16 @@ async def work(sites, name, *, is_finished=False):
     async with grpc.aio.insecure_channel(f"127.0.0.1:{rome.gateway.port}") as channel:
         restored = await TransactionsStub(channel).Commit(CommitRequest(table=f"{name}-copy", txn=restore))
     assert restored.succeeded == is_finished, restored.status
+
+    async def add_in_two_shards(txn):
+        for number in range(8):
+            txn.add(f"counter-{number}")
+
+    counters = client.table(f"{name}-counters")
+    await client.create_table(counters.name, shards=2, replicas=1)
+    for adding in (partial(counters.transact, add_in_two_shards), partial(counters.increment, "counter-0", max=9)):
+        with nullcontext() if is_finished else pytest.raises(PreconditionFailedError, match="upgrade finish"):
+            await adding()
     await client.set_table_options(f"{name}-copy", read_only=True)
     await client.drop_table(f"{name}-copy")
     await rome.admin.context.coordinators.merge_ended_sessions(EndedSessions(started_ms={name: 1}))

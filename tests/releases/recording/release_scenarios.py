@@ -610,6 +610,33 @@ def rules_and_restored_rows(random: Random, folder: Path) -> Recorded:
     yield "rules-and-restored-rows", shard.finish()
 
 
+def bounded_adds(random: Random, folder: Path) -> Recorded:
+    """Transactions, decides and prepares add to counters that expire, up to their bounds."""
+    clock = Clock()
+    shard = Shard(random, clock, start_of(0, 1, VOTERS, 50_000), folder / "adds")
+
+    def add() -> Txn:
+        bounds = {"min": random.choice((None, 0)), "max": random.choice((None, 9))}
+        amounts = {"number": random.randrange(-6, 7), "ttl_ms": random.choice((0, 300))}
+        return Txn(success=[{"bounded_add": {"key": b"key-%d" % random.randrange(3), **amounts, **bounds}}])
+
+    for number in range(60):
+        clock.now_ms += 50
+        prepared = cross.Attempt(id=b"p%015d" % number, home_group=7)
+        prepare = cross.Prepare(attempt=prepared, group=7, epoch=1, txn=add()).SerializeToString()
+        (result,) = shard.do(wire.command("kv.prepare", shard.stamp(), prepare, 5))
+        votes = [result.vote] if isinstance(result, cross.Verdict) else []
+        refusal = random.choice((b"", b"", b"\x12\x02no"))
+        decide = cross.Decide(key=b"key-0", epoch=1, txn=add(), has_conflict=bool(refusal), refusal=refusal)
+        decide.attempt.id = b"d%015d" % number
+        shard.do(wire.command("kv.decide", shard.stamp(), decide.SerializeToString(), 5))
+        finish = cross.Finish(attempt_id=prepared.id, decision=cross.Decision(votes=votes))
+        shard.do(wire.command("kv.finish", shard.stamp(), finish.SerializeToString()))
+        txn = wire.txn(shard.stamp(), 1, b"key-0", b"add-%d" % number, add().SerializeToString(), version=3)
+        shard.do(txn, txn)
+    yield "bounded-adds", shard.finish()
+
+
 def queues(random: Random, folder: Path) -> Recorded:
     """Takes meet changed markers, ended leases, locks and their own retries, and at last a merge."""
     clock = Clock()
@@ -728,5 +755,6 @@ SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
     320: named_terms,
     360: tightened_indexes,
     370: rules_and_restored_rows,
+    371: bounded_adds,
 }
 """By seed."""

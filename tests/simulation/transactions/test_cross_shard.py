@@ -205,7 +205,7 @@ def test_scanned_range_is_compared_along_with_other_tables_keys(node):
         (("missing", puts(b"k")), Status.NO_TABLE, "missing"),
         (("ns/app", puts(b"k")), Status.INVALID_ARGUMENT, "table"),
         (("default", puts(b"k")), Status.INVALID_ARGUMENT, "default twice"),
-        (("one", Txn(success=[{"add": {"key": b"k"}}])), Status.INVALID_ARGUMENT, "a put or a delete of one key"),
+        (("one", Txn(success=[{"add": {"key": b"k"}}])), Status.INVALID_ARGUMENT, "a bounded_add or a delete of one"),
         (("one", puts(*[b"k"] * 10_000)), Status.INVALID_ARGUMENT, "the limit is 10000"),
         (("one", puts(*[b"k"] * 5, value=bytes(900_000))), Status.PAYLOAD_TOO_LARGE, "4194304"),
     ],

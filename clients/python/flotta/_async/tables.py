@@ -17,7 +17,7 @@ from flotta._async.ranges.range_counts import count_range
 from flotta._async.ranges.typed_scans import filtered
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
-from flotta._core.arguments import callback, data, flag, touched_ttl_ms
+from flotta._core.arguments import callback, data, flag, one_key, touched_ttl_ms
 from flotta._core.error_fields import in_steps, raise_failures
 from flotta._core.key_ranges import checked_deletion, checked_limit, checked_prefix, checked_range, checked_rewrite
 from flotta._core.messages import page_token, scan_request, sizes
@@ -570,23 +570,34 @@ class AsyncTable(AsyncKeyCalls[V]):
 
     @observed("increment", rows=one_row)
     async def increment(
-        self, key: Data, by: int = 1, *, ttl_ms: Duration | None = None, timeout_ms: Duration | None = None
+        self,
+        key: Data,
+        by: int = 1,
+        *,
+        min: int | None = None,
+        max: int | None = None,
+        ttl_ms: Duration | None = None,
+        timeout_ms: Duration | None = None,
     ) -> int:
         """Add `by` to the integer stored under `key` and return the new value. A missing key counts as 0.
 
         The value is stored as text, such as `b"42"`. Raises PreconditionFailedError if it is not an integer. If this
-        call creates the key, it expires after `ttl_ms`; None means never.
+        call creates the key, it expires after `ttl_ms`; None means never. If the sum would be below `min` or above
+        `max`, the call raises BoundError and changes nothing.
 
         Unless the table's type is `bytes`, `str` or `int`, the call works like `update`, and raises
         InvalidArgumentError if the sum does not fit the type.
         """
+        from flotta._core.transactions.counters import add_step
+
+        step = add_step(one_key(key), by, min, max, ttl_ms)
         if (values := self._calls.values) is not None and not values.holds_any_sum:
             from flotta._async.transactions import transact
 
-            return await transact.increment(self._calls, key, by, ttl_ms, timeout_ms)
+            return await transact.increment(self._calls, step, timeout_ms)
         from flotta._async.commits import transactions
 
-        return await transactions.increment(self._calls, key, by, ttl_ms, timeout_ms)
+        return await transactions.increment(self._calls, step, timeout_ms)
 
     @observed("touch", rows=int)
     async def touch(self, key: Data, *, ttl_ms: Duration, timeout_ms: Duration | None = None) -> bool:

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from flotta_cluster.error_info import ErrorInfo
+from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import duplicate_index
 from flotta_proto.flotta import kv_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest
@@ -219,7 +219,8 @@ def raise_unless_read(status: pb.Status) -> None:
     raise_unless_ok(status)
 
 
-def raise_unless_ok(status: pb.Status) -> None:
+def raise_unless_ok(status: pb.Status, table: str = "") -> None:
+    """`table`: of a transaction with adds. Only a refusal across shards names the table itself."""
     code = status.code
     if code == _OK:
         return
@@ -230,8 +231,14 @@ def raise_unless_ok(status: pb.Status) -> None:
     if index := duplicate_index(status):
         raise errors.DuplicateError(status.message, shard_id=status.shard_id, index=index)
     message = _with_argument_names(status.message) or pb.Status.Code.Name(code)
+    info = ErrorInfo.of_message(status.info)
+    table = info.table or table
+    if info.key and table:
+        message = f"{message} (table {table})"
+    if info.reason == ErrorReason.OUT_OF_BOUNDS:
+        raise errors.BoundError(message, shard_id=status.shard_id, table=table, key=info.key, value=int(info.value))
     error = ERRORS.get(code, errors.InternalError)(message, shard_id=status.shard_id)
-    raise with_info(error, ErrorInfo.of_message(status.info))
+    raise with_info(error, info)
 
 
 def _with_argument_names(message: str) -> str:

@@ -6,16 +6,16 @@ from collections.abc import Mapping
 
 from flotta_proto.flotta import txn_pb2 as pb
 
-from flotta._core.transactions.txn_fields import is_integer
+from flotta._core.transactions.counters import add_in, sum_of
 from flotta._core.values import Values
-from flotta.errors import InvalidArgumentError
+from flotta.errors import InvalidArgumentError, PreconditionFailedError
 
 
 def checked_counters(txn: pb.Txn, values: Values | None) -> list[bytes]:
     """The keys whose sums the type may refuse. The builder allows them only in the first branch."""
     if values is None or values.holds_any_sum:
         return []
-    return [step.add.key for step in txn.success if step.HasField("add")]
+    return [add.key for add in map(add_in, txn.success) if add is not None]
 
 
 def refusal_of_sums(
@@ -30,14 +30,13 @@ def refusal_of_sums(
             rows[step.put.key] = step.put.value
         elif step.HasField("delete"):
             rows |= {key: None for key in rows if _deletes(step.delete, key)}
-        elif step.HasField("add"):
-            digits = rows[step.add.key] or b"0"
-            if not is_integer(digits):
-                return None  # the shard refuses it
-            number = int(digits) + step.add.number
-            rows[step.add.key] = b"%d" % number
+        elif (add := add_in(step)) is not None:
             try:
-                values.check_sum(step.add.key, number)
+                number = sum_of("", add, rows[add.key])
+                rows[add.key] = b"%d" % number
+                values.check_sum(add.key, number)
+            except PreconditionFailedError:
+                return None  # the shard refuses it
             except InvalidArgumentError as error:
                 return error
     return None

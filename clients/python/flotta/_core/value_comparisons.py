@@ -28,7 +28,7 @@ def needs_client(compare: Compare, txn: Txn, values: Values | None) -> bool:
     if values is None or values.kind is int:
         return True
     # The type has an order of its own, which does not apply to a counter.
-    return any(step.add.key == compare.key for step in (*txn.success, *txn.failure))
+    return any(compare.key in (step.add.key, step.bounded_add.key) for step in (*txn.success, *txn.failure))
 
 
 def holds(compare: Compare, stored: bytes | None, values: Values | None) -> bool:

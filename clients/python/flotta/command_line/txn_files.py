@@ -29,7 +29,7 @@ _STEPS: Final = {
     "get": ("prefix", "everything", "limit"),
     "put": ("ttl_ms",),
     "delete": ("prefix", "everything"),
-    "add": ("number",),
+    "add": ("number", "min", "max"),
     "touch": ("ttl_ms",),
     "persist": (),
 }
@@ -141,7 +141,7 @@ def _step(fields: Fields, where: str) -> pb.Step:
         ttl_ms = _ttl_ms(fields, where, "Omit it for no expiry") if "ttl_ms" in fields else 0
         return pb.Step(put=pb.PutStep(key=key, value=bytes_of(fields, "value", where), ttl_ms=ttl_ms))
     if kind == "add":
-        return pb.Step(add=pb.AddStep(key=key, number=_number(fields, "number", where, 1, low=-NUMBER_MAX - 1)))
+        return _add_step(fields, key, where)
     if kind == "touch":
         ttl_ms = _ttl_ms(fields, where, 'To remove a TTL, write {"persist": KEY}')
         return pb.Step(touch=pb.TouchStep(key=key, ttl_ms=ttl_ms))
@@ -152,6 +152,14 @@ def _step(fields: Fields, where: str) -> pb.Step:
         return pb.Step(delete=pb.DeleteStep(key=key, range_end=end))
     limit = _number(fields, "limit", where, low=1, high=(1 << 32) - 1) if "limit" in fields else 0
     return pb.Step(get=pb.GetStep(key=key, range_end=end, limit=limit))
+
+
+def _add_step(fields: Fields, key: bytes, where: str) -> pb.Step:
+    number = _number(fields, "number", where, 1, low=-NUMBER_MAX - 1)
+    bounds = {name: _number(fields, name, where, low=-NUMBER_MAX) for name in ("min", "max") if name in fields}
+    if bounds:
+        return pb.Step(bounded_add={"key": key, "number": number, **bounds})
+    return pb.Step(add=pb.AddStep(key=key, number=number))
 
 
 def _ttl_ms(fields: Fields, where: str, advice_for_zero: str) -> int:

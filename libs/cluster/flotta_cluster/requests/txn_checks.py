@@ -17,13 +17,19 @@ HOLD_MS_MAX: Final = 1_000
 RESERVE_MARGIN_MS: Final = 250  # a wait for one ends this long before the deadline, so that the client learns why
 KEYED_ANSWER_BYTES_MAX: Final = 64 << 10
 NUMBER_BYTES_MAX: Final = 20  # of the decimal number that an `add` stores
-_EXTENDED_PUTS: Final = frozenset(("rewrite", "put_unless"))
-PUT_KINDS: Final = _EXTENDED_PUTS | {"put", "restore"}
+PUT_KINDS: Final = frozenset(("put", "rewrite", "put_unless", "restore"))
+_NO_VERSION: Final = (1 << 64) - 1  # no row has it
 
 
-def has_extended_puts(txn: Txn) -> bool:
-    """Whether the transaction has the step `rewrite` or `put_unless`, which need later versions of its command."""
-    return any(step.WhichOneof("step") in _EXTENDED_PUTS for step in (*txn.success, *txn.failure))
+def always_true_compare(key: bytes) -> Compare:
+    """As the first compare of a transaction across shards, it makes the key's shard decide."""
+    return Compare(key=key, target=Compare.VERSION, relation=Compare.NOT_EQUAL, version=_NO_VERSION)
+
+
+def describe_bound(key: bytes, value: int, total: int, bound: int) -> str:
+    """The message for an add that would take a counter from `value` to `total`, beyond `bound`."""
+    side = "below the minimum" if total < bound else "above the maximum"
+    return f"the value of key {key[:64]!r} is {value}, and would become {total}, which is {side} of {bound}"
 
 
 def step_key(step: Step) -> bytes:

@@ -33,15 +33,14 @@ class CheckedTxn(NamedTuple):
     first_key: bytes  # decides the shard
     writes: bool
     makes_rows: bool  # or rewrites existing ones
-    has_extended_puts: bool  # the steps `rewrite` and `put_unless`
-    restores: bool  # see `Feature.CREATION_TIMES`
+    version: int  # the oldest version of `kv.txn` that has all its steps
 
     @property
     def kind(self) -> OperationKind.ValueType:
         return TXN if self.writes else READ_TXN
 
 
-_EMPTY_PART: Final = CheckedTxn(b"", b"", writes=False, makes_rows=False, has_extended_puts=False, restores=False)
+_EMPTY_PART: Final = CheckedTxn(b"", b"", writes=False, makes_rows=False, version=1)
 
 
 def known_bytes(message: Message) -> bytes:

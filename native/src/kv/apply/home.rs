@@ -13,7 +13,8 @@ use super::draft::Change;
 use super::locks::Footprint;
 use super::parts::{verdict_with, Checked};
 use super::request_ids::RequestId;
-use super::txn::{Txn, DONE, LOCKED};
+use super::steps::REFUSED_ELSEWHERE;
+use super::txn::{Txn, DONE, LOCKED, REFUSED};
 use super::{Answer, Outcome, Result, Run};
 use crate::limits::{FINGERPRINT_BYTES, READ_AT_ONCE};
 use crate::messages::{Decide, Decision, DecisionBuilder};
@@ -55,10 +56,11 @@ impl Run<'_> {
             self.ledger.fence_out(asked.attempt().fence());
             return Ok(self.stale());
         }
+        let refusal = if version >= 5 { bytes_in(message, decide::REFUSAL) } else { b"" };
         // The home checks its queries and writes its rows in one entry, so the queries need no lock.
         let checked = if let Some(earlier) = self.earlier_outcome(keyed.as_ref())? {
             Checked::Refused(earlier)
-        } else if flag(decide::HAS_CONFLICT) {
+        } else if flag(decide::HAS_CONFLICT) && refusal.is_empty() {
             Checked::Conflict
         } else if self.is_blocked(|| Footprint::of(&txn), self.now_ms)? {
             Checked::Locked
@@ -66,6 +68,10 @@ impl Run<'_> {
             self.check_part(&txn, &bytes_of(message, decide::QUERIES).collect::<Vec<_>>(), version)?
         };
         let outcome = match checked {
+            // A refusal counts only if all reads hold: the add may have been computed from a stale one.
+            Checked::Holds(..) if !refusal.is_empty() => {
+                self.outcome(REFUSED, [&[REFUSED_ELSEWHERE], refusal].concat())
+            }
             Checked::Holds(changes, _) => return self.commit(asked, changes, id, keyed),
             Checked::Locked if version > 1 => return Ok(Answer::Outcome(self.outcome(LOCKED, Vec::new()))),
             Checked::Locked | Checked::Conflict => self.outcome(DONE, Vec::new()),

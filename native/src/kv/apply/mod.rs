@@ -247,10 +247,10 @@ impl<'h> Run<'h> {
         let answer = match name {
             b"kv.txn@1" | b"kv.txn@2" | b"kv.txn@3" => Answer::Outcome(self.txn(args)?),
             b"kv.take@1" => Answer::Grants(self.take(args)?),
-            b"kv.prepare@1" | b"kv.prepare@2" | b"kv.prepare@3" | b"kv.prepare@4" => {
+            b"kv.prepare@1" | b"kv.prepare@2" | b"kv.prepare@3" | b"kv.prepare@4" | b"kv.prepare@5" => {
                 self.prepare(args, version_of(name))?
             }
-            b"kv.decide@1" | b"kv.decide@2" | b"kv.decide@3" | b"kv.decide@4" => {
+            b"kv.decide@1" | b"kv.decide@2" | b"kv.decide@3" | b"kv.decide@4" | b"kv.decide@5" => {
                 self.decide(args, version_of(name))?
             }
             b"kv.finish@1" => return self.finish(args).map(|()| None),

@@ -3,7 +3,7 @@
 //! Version 1 of prepares and decides reports a lock as a conflict, locks rows with a TTL exclusively, and needs all keys
 //! of a range in the shard. In version 2, a range stands for those of its keys that the shard owns. Version 3 adds
 //! queries, whose part locks all keys, shared. Version 4 locks only their ranges, and adds the steps `rewrite` and
-//! `put_unless`.
+//! `put_unless`. Version 5 adds the steps of `kv.txn@3` that a part may have, and the `refusal` of a decide.
 //!
 //! Invariants:
 //! - From its prepare to its finish, nothing that a part has read or will write changes, or is seen to change.

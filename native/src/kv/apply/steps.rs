@@ -11,10 +11,12 @@ use crate::kv::stored::{expiry_key, DATA};
 use crate::limits::{
     GET_BYTES, NUMBER_BYTES_MAX, NUMBER_MAX, PASSED_MAX, RANGE_ROWS_MAX, READ_BYTES_MAX, REWRITTEN_BYTES_MAX,
 };
-use crate::proto::{append, bytes_in, number_in, put_bytes, put_head, put_number};
+use crate::proto::{
+    append, bytes_in, from_zigzag, number_in, put_bytes, put_head, put_number, to_zigzag, Fields,
+};
 use crate::schema::{
-    add_step, commit_response, compare, delete_step, get_step, put_plain, put_step, put_unless, relation,
-    restore_step, step, step_result, target, touch_step,
+    add_step, bounded_add, commit_response, compare, delete_step, get_step, put_plain, put_step, put_unless,
+    relation, restore_step, step, step_result, target, touch_step,
 };
 use std::cmp::Ordering;
 
@@ -23,6 +25,8 @@ const NO_NUMBER: u8 = 1;
 const TOO_GREAT: u8 = 2;
 pub const TOO_MUCH_READ: u8 = 3;
 const ANSWER_TOO_LARGE: u8 = 4;
+const OUT_OF_BOUNDS: u8 = 9;
+pub const REFUSED_ELSEWHERE: u8 = 10;
 
 enum StepError {
     /// A `StepFailure` and its key.
@@ -169,7 +173,7 @@ impl<'r, 'h, 'a> Steps<'r, 'h, 'a> {
             step::PUT_UNLESS => self.put_unless(item),
             step::RESTORE => self.restore(item),
             step::DELETE => self.delete(item),
-            step::ADD => self.add(item),
+            step::ADD | step::BOUNDED_ADD => self.add(item),
             step::TOUCH => self.touch(item),
             _ => Err(Stop::Malformed("the kind of a step").into()),
         }
@@ -262,6 +266,7 @@ impl<'r, 'h, 'a> Steps<'r, 'h, 'a> {
         Ok(())
     }
 
+    /// A plain add is a bounded one without bounds and TTL.
     fn add(&mut self, item: &Item<'a>) -> StepResult<()> {
         let refusal = |failure| StepError::Refused([&[failure], item.key].concat());
         let (place, live) = self.read(item.key)?;
@@ -271,8 +276,18 @@ impl<'r, 'h, 'a> Steps<'r, 'h, 'a> {
         let sum = i64::try_from(stored + i128::from(addend)).ok();
         let sum =
             sum.filter(|sum| (-NUMBER_MAX..=NUMBER_MAX).contains(sum)).ok_or_else(|| refusal(TOO_GREAT))?;
+        let min = bound_in(item.message, bounded_add::MIN).filter(|min| sum < *min);
+        let max = bound_in(item.message, bounded_add::MAX).filter(|max| sum > *max);
+        if let Some(bound) = min.or(max) {
+            let numbers = format!("{stored} {sum} {bound} ");
+            return Err(StepError::Refused([&[OUT_OF_BOUNDS], numbers.as_bytes(), item.key].concat()));
+        }
         let live = live.map(|row| row.head);
-        let head = self.run.head_after(live, live.map_or(0, |head| head.expire_ms));
+        let expire_ms = match live {
+            Some(head) => head.expire_ms,
+            None => self.run.expiry_after(number_in(item.message, bounded_add::TTL_MS))?,
+        };
+        let head = self.run.head_after(live, expire_ms);
         self.set(place, Some(Row::new(head, sum.to_string().as_bytes())));
         put_number(&mut self.result, step_result::NUMBER, to_zigzag(sum));
         Ok(())
@@ -353,11 +368,7 @@ fn decimal(text: &[u8]) -> Option<i128> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// Protobuf's encoding of a `sint64`.
-fn to_zigzag(number: i64) -> u64 {
-    ((number << 1) ^ (number >> 63)) as u64
-}
-
-fn from_zigzag(encoded: u64) -> i64 {
-    (encoded >> 1) as i64 ^ -((encoded & 1) as i64)
+fn bound_in(step: &[u8], field: u64) -> Option<i64> {
+    let (_, bound) = Fields(step).flatten().find(|(number, _)| *number == field)?;
+    bound.number().map(from_zigzag)
 }

@@ -1,5 +1,5 @@
 //! `kv.txn`: compares, and then one of two lists of steps. All changes happen at one revision, or none does.
-//! Version 2 adds the steps `rewrite` and `put_unless`, and version 3 `restore`.
+//! Version 2 adds the steps `rewrite` and `put_unless`, and version 3 `restore` and `bounded_add`.
 
 use super::locks::{lock_key, Footprint};
 use super::request_ids::{Earlier, RequestId};

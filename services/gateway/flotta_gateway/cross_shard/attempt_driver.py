@@ -1,11 +1,13 @@
 """Sends the requests of a commit's attempts, and turns their failures into verdicts or errors.
 
 The protocol is `flotta_native.CommitAttempt`, which the router drives too. This module has the policies: renewals,
-the doubt that retries cause, duplicates in unique indexes, and the wording.
+the doubt that retries cause, duplicates in unique indexes, refused adds, and the wording.
 
 Invariants:
 - A decide is retried only at the Raft group that the parts name.
 - Parts are prepared only for a home that has logged a decide before, so all its replicas can log `kv.fence`.
+- Only the home refuses an add, under the request id. A prepare may have met the sum of this very request, from an
+  earlier attempt, and the add may have been computed from a stale read in another shard.
 - An attempt that is cancelled or out of time still releases its locks.
 """
 
@@ -17,7 +19,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, cast
 
 from flotta_cluster.errors import KvCode
-from flotta_cluster.retry import Failure
+from flotta_cluster.retry import Failure, status_of
 from flotta_native import CommitAttempt
 from flotta_proto.flotta import cross_shard_pb2 as pb
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
@@ -26,7 +28,16 @@ from flotta_proto.flotta.txn_pb2 import CrossShardRequest
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_gateway.cross_shard.circuit_breaker import CircuitBreaker
-from flotta_gateway.cross_shard.part_calls import NO_LEADER, PREPARES, UNREACHED, PartCall, is_duplicate, not_written
+from flotta_gateway.cross_shard.part_calls import (
+    NO_LEADER,
+    PREPARES,
+    UNREACHED,
+    PartCall,
+    in_table,
+    is_duplicate,
+    is_refused_add,
+    not_written,
+)
 from flotta_gateway.cross_shard.part_sender import FINISH_MS, PartRequest, PartSender
 from flotta_gateway.cross_shard.parts import ShardPart
 from flotta_gateway.dispatch.node_call import RequestFailed
@@ -63,6 +74,7 @@ class _Attempt:
         self.identity = identity
         self.home = parts[0]
         self.has_conflict = has_conflict  # then its decide cannot commit
+        self.refused_add: Failure | None = None  # of a prepare, if no compare has failed
         self._parts = {part.route.shard_id.encode(): part for part in parts}
         encoded = [part.encode() for part in parts]
         self.native = CommitAttempt(identity.SerializeToString(), request, request_id, encoded, has_conflict)
@@ -72,6 +84,9 @@ class _Attempt:
         for shard_id, number, request_id, value in self.native.requests():
             part = self._parts[shard_id]
             kind = cast("OperationKind.ValueType", number)
+            if self.refused_add is not None and self.native.result() is None:  # this is the decide
+                refusal = pb.Decide(refusal=status_of(self.refused_add).SerializeToString())
+                value += refusal.SerializeToString()
             requests.append((part, Operation(kind=kind, key=part.key, value=value, request_id=request_id)))
         return requests
 
@@ -177,11 +192,15 @@ class AttemptDriver:
         answers = await self._ask(attempt, holds_locks=True, ticket=ticket)
         verdicts: list[Verdict] = []
         duplicates: list[Failure] = []
+        refused_adds: list[Failure] = []
         for call, answer in zip(self._sender.last_calls, answers, strict=True):
             if isinstance(answer, Reply):
                 verdicts.append(Verdict.FromString(answer.value))
             elif is_duplicate(answer):
                 duplicates.append(answer)
+                verdicts.append(Verdict(kind=Verdict.CONFLICT))
+            elif is_refused_add(answer):
+                refused_adds.append(in_table(answer, call.part.table))
                 verdicts.append(Verdict(kind=Verdict.CONFLICT))
             elif self._sender.is_gone(call.part) or (answer.code in UNREACHED and self._sender.has_time()):
                 verdicts.append(Verdict(kind=Verdict.STALE))
@@ -190,6 +209,8 @@ class AttemptDriver:
         conflicts = sum(verdict.kind == Verdict.CONFLICT for verdict in verdicts)
         attempt.has_conflict |= conflicts > 0
         self.duplicate = duplicates[0] if 0 < len(duplicates) == conflicts else None
+        if refused_adds and len(refused_adds) + len(duplicates) == conflicts:
+            attempt.refused_add = refused_adds[0]
         return verdicts
 
     async def _decide(self, attempt: _Attempt, ticket: int) -> Verdict:
@@ -197,6 +218,8 @@ class AttemptDriver:
         (answer,) = await self._ask(attempt, holds_locks=holds_locks, ticket=ticket)
         if isinstance(answer, Reply):
             return self._decided(attempt.home, answer)
+        if is_refused_add(answer):
+            raise RequestFailed(in_table(answer, attempt.home.table))
         if attempt.native.result() == Outcome.UNKNOWN and holds_locks and answer.code in _REFUSALS:
             committed = await self._end(attempt, names_request=False)
             if committed is not None:  # by a late duplicate of the decide
@@ -279,4 +302,6 @@ def _fate_of(call: PartCall, answer: Reply | Failure | None) -> bytes | None:
         return _UNKNOWN if may_lock_later else answer.SerializeToString()
     if answer is not None and is_prepare and is_duplicate(answer):
         return _CONFLICT  # the home then recognises a retry of a committed request
+    if answer is not None and is_refused_add(answer):
+        return _CONFLICT  # at the home, that is the outcome of every copy of the decide
     return _UNKNOWN if call.may_be_logged or call.history.in_doubt else None

@@ -50,6 +50,7 @@ from flotta_gateway.cross_shard.lock_waits import LockWaits, NextStep
 from flotta_gateway.cross_shard.part_calls import (
     failure_of_status,
     is_duplicate,
+    is_refused_add,
     not_written,
 )
 from flotta_gateway.cross_shard.part_sender import PartSender
@@ -80,6 +81,11 @@ _CHANGING: Final = "nothing was written: the shards of the transaction are being
 
 class _MustWithdraw(Exception):
     """The transactions of a shared commit have to continue separately."""
+
+
+def _is_recorded(refusal: Failure) -> bool:
+    """Whether the home has an outcome for the request id that is no commit."""
+    return is_duplicate(refusal) or is_refused_add(refusal)
 
 
 class CrossShardCommits:
@@ -126,7 +132,7 @@ class CrossShardCommits:
             run = commit.run_shared if request.shared_shards else commit.run
             return await run(lost_attempt, self._attempts, client)
         except (RequestFailed, ServiceError) as error:
-            if not commit.attempts.in_doubt or (isinstance(error, RequestFailed) and is_duplicate(error.failure)):
+            if not commit.attempts.in_doubt or (isinstance(error, RequestFailed) and _is_recorded(error.failure)):
                 raise
             failure = error.failure if isinstance(error, RequestFailed) else failure_of_error(error)
             text = f"the transaction may have committed: {failure.message}"

@@ -97,6 +97,15 @@ def is_duplicate(failure: Failure) -> bool:
     return failure.code is KvCode.PRECONDITION_FAILED and bool(failure.duplicate_index)
 
 
+def is_refused_add(failure: Failure) -> bool:
+    return failure.code is KvCode.PRECONDITION_FAILED and bool(failure.info.key)
+
+
+def in_table(failure: Failure, table: str) -> Failure:
+    """The refusal of an add, with the table of the shard that has sent it, unless that was for another shard."""
+    return replace(failure, info=failure.info._replace(table=failure.info.table or table))
+
+
 def not_written(failure: Failure, *, has_queries: bool = False) -> Failure:
     """Return the failure of a step that cannot commit anything, as the client gets it."""
     if failure.unknown_kind:

@@ -20,6 +20,7 @@ from flotta_cluster.requests.txn_checks import (
     KEYED_ANSWER_BYTES_MAX,
     SCANNED_ROWS_MAX,
     STEPS_MAX,
+    always_true_compare,
 )
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
 from flotta_cluster.tables.table_names import table_name_fault
@@ -33,7 +34,6 @@ from flotta_gateway.core.shared_commits import check_shared
 TXN_SHARDS_MAX: Final = 64
 BYTES_MAX: Final = 4 << 20
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 256
-_NO_VERSION: Final = (1 << 64) - 1
 # A shard refuses such an id once it may have forgotten it, so a very late decide cannot commit a second time.
 _TIMED_ID: Final = re.compile(r"flotta:[0-9]{1,16}:")
 
@@ -70,9 +70,8 @@ def check_request(request: CrossShardRequest, limits: RequestLimits) -> None:
         raise InvalidArgument(f"tables has {len(request.tables)} entries; it must have 1 to {TXN_SHARDS_MAX}")
     _check_options(request)
     check_index_reads([query for table in request.tables for query in table.queries])
-    if key := request.idempotency_key.encode():  # a compare that always holds makes the key's shard the home
-        always = Compare(key=key, target=Compare.VERSION, relation=Compare.NOT_EQUAL, version=_NO_VERSION)
-        request.tables[0].txn.compares.insert(0, always)
+    if key := request.idempotency_key.encode():
+        request.tables[0].txn.compares.insert(0, always_true_compare(key))
     count = sum(len(table.txn.compares) + len(table.txn.success) for table in request.tables)
     if count > STEPS_MAX:
         raise InvalidArgument(f"the transaction has {count} compares and steps; the limit is {STEPS_MAX}")

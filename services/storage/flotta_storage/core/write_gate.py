@@ -15,11 +15,14 @@ from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.features import Feature
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_consensus.api import RoleChange
+from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta_storage.core.index_catalog import IndexSpec
 from flotta_storage.core.limits import Limits, Refusal, TableRule
 
 _NO_RULE: Final = TableRule("")
+_STEP_FEATURES: Final = {"restore": Feature.CREATION_TIMES, "bounded_add": Feature.BOUNDED_ADDS}
+"""The steps that `kv.txn@3` has added. Their features have the same level."""
 _NO_TAGS: Final = Refusal("table", "table must have tags to hold queues")
 _UNIQUE_INDEX: Final = Refusal(
     "table",
@@ -57,6 +60,7 @@ class LaneRule(NamedTuple):
     has_unique_index: bool  # it may refuse any put
     strict_indexes: tuple[IndexSpec, ...]
     reserved_keys: frozenset[bytes]  # it takes no write that uses one of them
+    txn_version_max: int  # nor a step that needs a later version of `kv.txn`
 
 
 class WriteGate(NamedTuple):
@@ -75,6 +79,13 @@ class WriteGate(NamedTuple):
 
     def knows(self, feature: Feature) -> bool:
         return self.level >= feature.level
+
+    def missing_feature(self, txn: Txn, version: int) -> Feature | None:
+        """The feature of a step that some replica may not know. `version`: that of `kv.txn` which `txn` needs."""
+        if version <= _txn_version_max(self.level):
+            return None
+        kinds = {step.WhichOneof("step") for step in (*txn.success, *txn.failure)}
+        return next(feature for kind, feature in _STEP_FEATURES.items() if kind in kinds)
 
 
 def decide_gate(facts: GateFacts) -> WriteGate:
@@ -125,4 +136,9 @@ def _lane_rule(facts: GateFacts, *, is_held: bool) -> LaneRule | None:
         return None
     may_decline_parts = is_held or facts.has_claims
     takes_parts = facts.has_group_time and not may_decline_parts
-    return LaneRule(takes_parts, facts.has_unique_index, facts.strict_indexes, facts.reserved_keys)
+    version = _txn_version_max(facts.level)
+    return LaneRule(takes_parts, facts.has_unique_index, facts.strict_indexes, facts.reserved_keys, version)
+
+
+def _txn_version_max(level: int) -> int:
+    return 3 if level >= Feature.BOUNDED_ADDS.level else 2

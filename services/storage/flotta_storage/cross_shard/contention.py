@@ -33,5 +33,5 @@ class Contention:
             return ""
         return (
             f"transactions keep conflicting on hot keys, and have to queue for them, in {name_some(tables)}; "
-            "keep them short, spread their writes over more keys, or use increments"
+            "keep them short, spread their writes over more keys, or count with t.add"
         )

@@ -12,7 +12,7 @@ from flotta_replica.codec import command_encoder
 PREPARE: Final = "kv.prepare"
 FINISH: Final = "kv.finish"
 VERSION: Final = 1  # of finishes and fences
-VERSIONS: Final = (1, 2, 3, 4)  # of prepares and decides
+VERSIONS: Final = (1, 2, 3, 4, 5)  # of prepares and decides
 PARTS_MAX: Final = 1_000  # open ones of a shard
 PARTS_BYTES_MAX: Final = 64 << 20
 

@@ -12,10 +12,11 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
+from flotta_cluster.features import Feature
 from flotta_cluster.requests.query_checks import check_index_compares
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.request_limits import REQUEST_ID_BYTES_MAX
-from flotta_cluster.requests.txn_checks import KEYED_ANSWER_BYTES_MAX, has_extended_puts
+from flotta_cluster.requests.txn_checks import KEYED_ANSWER_BYTES_MAX
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.cross_shard_pb2 import Decide, Finish, Prepare, Verdict
 from flotta_proto.flotta.storage_pb2 import (
@@ -31,7 +32,7 @@ from flotta_proto.flotta.storage_pb2 import (
 )
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.dedup import FINGERPRINT_BYTES
-from flotta_runtime.checks.requests import check_part
+from flotta_runtime.checks.requests import CheckedTxn, check_part
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.ledger import ATTEMPT_ID_BYTES
@@ -62,6 +63,7 @@ _MESSAGES: Final[dict[int, type[Prepare | Decide | Finish]]] = {
     DECIDE_QUERIED: Decide,
     FINISH: Finish,
 }
+_STATUS_BYTES_MAX: Final = 64 << 10
 _QUERIED: Final = (PREPARE_QUERIED, DECIDE_QUERIED)  # admitted only if all replicas know version 3 of the commands
 
 
@@ -122,10 +124,13 @@ class PartRequests:
             return _Entry(request, finish_payload(upkeep_stamp_ms(stamps.of, replica), asked.SerializeToString()))
         if refusal := _malformed(request, asked):
             return replies.refused(request, refusal)
-        declined = _declined(request, replica, gate, asked)
+        checked = self._check_part(request, replica, gate, asked)
+        declined = _refusal(checked) if isinstance(checked, Reply) else None
         if declined is None and gate.is_held and not self._passes_holds(request, replica):
             declined = Verdict(kind=Verdict.STALE, is_held=True)
-        version = _version_of(asked)
+        if isinstance(asked, Decide) and not gate.knows(Feature.BOUNDED_ADDS):
+            asked.ClearField("refusal")  # the request ends as a conflict
+        version = _version_of(asked, 1 if isinstance(checked, Reply) else checked.version)
         parking = self._shards.parking
         may_yield = declined is None and not has_waited and parking.has_claims(replica)
         yields = may_yield and parking.is_claimed(replica, _claim_of(asked, replica), request.ticket)
@@ -148,6 +153,27 @@ class PartRequests:
             return replies.done(request, declined.SerializeToString())
         stamp_ms = stamps.of(replica) if asked.txn.success else upkeep_stamp_ms(stamps.of, replica)
         return _Entry(request, prepare_payloads[version](stamp_ms, asked.SerializeToString()))
+
+    def _check_part(
+        self, request: Operation, replica: Replica, gate: WriteGate, asked: Prepare | Decide
+    ) -> CheckedTxn | Reply:
+        """A refusal if the shard takes no part in the attempt. Gateways end an attempt with an empty `txn`."""
+        try:
+            effects = check_part(asked.txn, RequestLimits(gate.limits.value_bytes_max), has_queries=bool(asked.queries))
+            check_index_compares(asked.queries)
+        except (InvalidArgument, PayloadTooLarge) as error:
+            return replies.refused(request, Refusal.of_error("txn", error))
+        # A queried table may decide without being written. Once it moves, the new cluster would lack the request id.
+        would_lose_id = gate.rule.moved and isinstance(asked, Decide) and bool(asked.queries and asked.request_id)
+        if gate.read_only is not None and (effects.writes or gate.rule.is_copying or would_lose_id):
+            return replies.refused(request, gate.read_only)
+        if gate.no_space is not None and effects.makes_rows:
+            return replies.refused(request, gate.no_space)
+        if feature := gate.missing_feature(asked.txn, effects.version):
+            return self._shards.refuse_feature(request, feature)
+        if needs_lost_row(replica, asked.txn):
+            return replies.unreadable(request, replica)
+        return effects
 
     def _passes_holds(self, request: Operation, replica: Replica) -> bool:
         if not request.waited_ms or self._shards.hints.is_sealing(replica.group):
@@ -213,8 +239,10 @@ def _has_met_lock(outcome: Outcome) -> bool:
     return isinstance(result, TxnOutcome) and result.kind is TxnKind.LOCKED
 
 
-def _version_of(asked: Prepare | Decide) -> int:
-    if (isinstance(asked, Prepare) and asked.queries) or has_extended_puts(asked.txn):
+def _version_of(asked: Prepare | Decide, txn_version: int) -> int:
+    if txn_version == 3 or (isinstance(asked, Decide) and asked.refusal):
+        return 5
+    if txn_version == 2 or (isinstance(asked, Prepare) and asked.queries):
         return 4
     return 3 if asked.queries else 2
 
@@ -224,24 +252,6 @@ def _claim_of(asked: Prepare | Decide, replica: Replica) -> Footprint:
     footprint = footprint_of(asked.txn)._replace(queries=asked.queries)
     claim = with_entries(footprint, asked.txn, replica)
     return claim if isinstance(asked, Prepare) else claim._replace(queries=())
-
-
-def _declined(request: Operation, replica: Replica, gate: WriteGate, asked: Prepare | Decide) -> Verdict | None:
-    """The verdict if the shard takes no part in the attempt. Gateways end an attempt with an empty `txn`."""
-    try:
-        effects = check_part(asked.txn, RequestLimits(gate.limits.value_bytes_max), has_queries=bool(asked.queries))
-        check_index_compares(asked.queries)
-    except (InvalidArgument, PayloadTooLarge) as error:
-        return _refusal(replies.refused(request, Refusal.of_error("txn", error)))
-    # A queried table may decide without being written. Once it moves, the new cluster would lack the request id.
-    would_lose_id = gate.rule.moved and isinstance(asked, Decide) and bool(asked.queries and asked.request_id)
-    if gate.read_only is not None and (effects.writes or gate.rule.is_copying or would_lose_id):
-        return _refusal(replies.refused(request, gate.read_only))
-    if gate.no_space is not None and effects.makes_rows:
-        return _refusal(replies.refused(request, gate.no_space))
-    if needs_lost_row(replica, asked.txn):
-        return _refusal(replies.unreadable(request, replica))
-    return None
 
 
 def _refusal(reply: Reply) -> Verdict:
@@ -255,6 +265,14 @@ def _refusal(reply: Reply) -> Verdict:
     return Verdict(kind=Verdict.STALE, refusal=status)
 
 
+def _is_status(encoded: bytes) -> bool:
+    try:
+        Status.FromString(encoded)
+    except DecodeError:
+        return False
+    return len(encoded) <= _STATUS_BYTES_MAX
+
+
 def _malformed(request: Operation, asked: Prepare | Decide) -> Refusal | None:
     """Refuse fields with which the entry could not be applied."""
     if len(asked.attempt.id) != ATTEMPT_ID_BYTES or asked.attempt.fence >= 1 << 63:
@@ -263,6 +281,10 @@ def _malformed(request: Operation, asked: Prepare | Decide) -> Refusal | None:
         return Refusal("queries", "a PREPARE_QUERIED or DECIDE_QUERIED must have queries, and no other kind may")
     if isinstance(asked, Prepare):
         return None
+    if asked.refusal and not (asked.has_conflict and _is_status(asked.refusal)):
+        return Refusal(
+            "refusal", f"refusal needs has_conflict, and must be a Status of at most {_STATUS_BYTES_MAX} bytes"
+        )
     has_right_kind = request.kind == DECIDE_QUERIED or asked.is_keyed == (request.kind == DECIDE_KEYED)
     if not has_right_kind or len(asked.answer) > KEYED_ANSWER_BYTES_MAX * asked.is_keyed:
         return Refusal(

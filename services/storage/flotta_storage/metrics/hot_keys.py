@@ -70,7 +70,7 @@ class HotKeys:
             return ""
         return (
             f"one hot key has most commits of its shard in {name_some(tables)}; transactions that read and write it "
-            "conflict or wait for each other: if they are slow, spread them over more keys, or use increments"
+            "conflict or wait for each other: if they are slow, spread them over more keys, or count with t.add"
         )
 
     def _sample(self, now_ms: int) -> None:

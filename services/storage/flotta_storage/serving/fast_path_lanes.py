@@ -126,6 +126,7 @@ class FastPathControl:
             group_ms=machine.group_time_ms(),
             ids_until_ms=max(ids_until_ms, promoted_ms),
             promoted_ms=promoted_ms,
+            txn_version_max=gate.lane.txn_version_max,
             takes_parts=gate.lane.takes_parts,
             has_unique_index=gate.lane.has_unique_index,
             time_ms=stamps.now_ms,

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from flotta_cluster.error_info import ErrorReason
+from flotta_cluster.requests.txn_checks import describe_bound
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
-from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_proto.kvdb.gateway_pb2 import ErrorInfo, Status
 
 from flotta_storage.core.txn_limits import (
     ANSWER_BYTES_MAX,
@@ -57,9 +58,11 @@ def txn_reply(request: Operation, outcome: TxnOutcome, hints: Hints, now_ms: int
         reply.code = Status.OK
         reply.value = outcome.encoded
     elif outcome.kind is TxnKind.REFUSED:
+        refusal = _refusal(outcome.encoded)
         reply.code = Status.PRECONDITION_FAILED
-        reply.message = _refusal_text(outcome.encoded)
-        reply.info.reason = _REASONS[StepFailure(outcome.encoded[0])]
+        reply.message = refusal.message
+        reply.info.CopyFrom(refusal.info)
+        reply.decided = bool(request.request_id and refusal.info.key)
     elif outcome.kind is TxnKind.SPREAD:
         reply.code = Status.INVALID_ARGUMENT
         reply.message = SPREAD
@@ -69,6 +72,17 @@ def txn_reply(request: Operation, outcome: TxnOutcome, hints: Hints, now_ms: int
         reply.message = "request_id was already used with a different payload"
         reply.info.reason = ErrorReason.REQUEST_ID_REUSED
     return reply
+
+
+def _refusal(encoded: bytes) -> Status:
+    why = StepFailure(encoded[0])
+    if why is StepFailure.ELSEWHERE:
+        return Status.FromString(encoded[1:])
+    if why is StepFailure.OUT_OF_BOUNDS:
+        value, total, bound, key = encoded[1:].split(b" ", 3)
+        info = ErrorInfo(reason=ErrorReason.OUT_OF_BOUNDS, key=key, value=value.decode())
+        return Status(message=describe_bound(key, int(value), int(total), int(bound)), info=info)
+    return Status(message=_refusal_text(encoded), info=ErrorInfo(reason=_REASONS[why], key=encoded[1:]))
 
 
 def _refusal_text(encoded: bytes) -> str:

@@ -12,14 +12,13 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
-from flotta_cluster.features import Feature
 from flotta_cluster.requests.queue_checks import only_consumes
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_replica.api import FrozenView
-from flotta_runtime.checks.requests import CheckedTxn, check_label, check_txn
+from flotta_runtime.checks.requests import check_label, check_txn
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core import keys
@@ -195,12 +194,12 @@ class Transactions:
             return replies.refused(request, refusal)
         if gate.no_space and effects.makes_rows and not only_consumes(txn):
             return replies.refused(request, gate.no_space)
-        if effects.restores and not gate.knows(Feature.CREATION_TIMES):
-            return self._shards.refuse_feature(request, Feature.CREATION_TIMES)
+        if feature := gate.missing_feature(txn, effects.version):
+            return self._shards.refuse_feature(request, feature)
         if needs_lost_row(replica, txn):
             return replies.unreadable(request, replica)
         request.value = effects.serialised
-        return _AdmittedTxn(replica, effects.writes or bool(request.request_id), _version_of(effects))
+        return _AdmittedTxn(replica, effects.writes or bool(request.request_id), effects.version)
 
     def _reply(self, request: Operation, outcome: TxnOutcome, now_ms: int, group_ms: int) -> Reply:
         """A gateway sends no epoch if its map is stale. It would add its old number of shards to a refusal of spread
@@ -228,13 +227,6 @@ class Transactions:
             taken += size
         if answers:
             answer(answers, taken)
-
-
-def _version_of(effects: CheckedTxn) -> int:
-    """The oldest version of `kv.txn` that has all steps of a transaction."""
-    if effects.restores:
-        return 3
-    return 2 if effects.has_extended_puts else 1
 
 
 def _if_locked(replica: Replica, request: Operation) -> Footprint | None:

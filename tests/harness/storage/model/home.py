@@ -14,6 +14,7 @@ from flotta_storage.core.locking.key_locks import blocker, footprint_of
 from flotta_storage.core.locking.queried_entries import query_blocker
 from flotta_storage.core.rows import UncachedView
 from flotta_storage.core.shard_state import ShardState, read_state
+from flotta_storage.core.txn_limits import StepFailure
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, kept_outcome
 
 from tests.harness.storage.model.parts import (
@@ -53,14 +54,17 @@ def decide(overlay: Overlay, command: Command, version: int) -> Verdict | TxnOut
         fenced = ledger._replace(fence=max(ledger.fence, asked.attempt.fence + 1))
         write_ledger(overlay, state, fenced)
         return Verdict(kind=Verdict.STALE, fence=fenced.fence)
+    refusal = asked.refusal if version >= 5 else b""
     result: Changes | Verdict | TxnOutcome = Verdict(kind=Verdict.CONFLICT)
     if key_guard and (earlier := earlier_outcome(run, key_guard, _ANY_REQUEST, _KEYED_ID, command)) is not None:
         result = earlier
-    elif not asked.has_conflict:
+    elif refusal or not asked.has_conflict:
         if not _meets_lock(overlay, state, ledger, asked, command.now_ms):
             result = _changes(overlay, command, state, asked, version)
         elif version > 1:
             return TxnOutcome(TxnKind.LOCKED, command.revision)
+    if isinstance(result, list) and refusal:
+        result = TxnOutcome(TxnKind.REFUSED, command.revision, bytes((StepFailure.ELSEWHERE,)) + refusal)
     if isinstance(result, list):
         if key_guard and asked.answer:
             for_retries = _outcome(command, CommitResponse(answer=asked.answer))

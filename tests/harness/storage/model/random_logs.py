@@ -100,7 +100,7 @@ class RandomLog:
         added = []
         for make in rng.choices(makers, weights, k=rng.choice((1, 2, 4, 8, 20))):
             self._now_ms += self._mostly(rng.choice((-1, 0, 1, 2)), *JUMPS_MS, odds=60)
-            payload = self._retry() if self._sent and rng.random() < 0.1 else make()
+            payload = self._retry() if self._sent and rng.random() < 0.15 else make()
             self._sent.append(payload)
             added.append((wire_of(payload), self.pair.add(payload)))
         return added
@@ -109,7 +109,7 @@ class RandomLog:
         return usual if self._rng.randrange(odds) else self._rng.choice(others)
 
     def _retry(self) -> bytes:
-        payload = self._rng.choice(self._sent[-30:])
+        payload = self._rng.choice(self._sent[-20:])
         return payload[:1] + self._now_ms.to_bytes(8, "big") + payload[9:]
 
     def _key(self) -> bytes:
@@ -186,6 +186,7 @@ class RandomLog:
             flag = rng.random() < 0.5
             get: dict[str, Any] = {name: rng.random() < 0.3 for name in ("reverse", "keys_only", "count_only")}
             get |= {"limit": rng.randrange(3), "bytes_max": rng.choice((0, 0, 1, 90))}
+            bounds = {"min": rng.choice((None, None, 0, -5)), "max": rng.choice((None, None, 0, 5))}
             fields: dict[str, Any] = {
                 "put": put,
                 "rewrite": put,
@@ -193,6 +194,7 @@ class RandomLog:
                 "put_unless": {**put, "unless_key": unless_key},
                 "restore": {**put, "create_time_ms": self._now_ms + rng.choice((-9, 9))},
                 "add": {"key": key, "number": self._mostly(rng.randrange(-9, 9), NUMBER_MAX, -NUMBER_MAX - 1, odds=3)},
+                "bounded_add": {"key": key, "number": rng.randrange(-9, 9), "ttl_ms": self._ttl_ms(), **bounds},
                 "touch": {"key": key, "ttl_ms": self._ttl_ms()},
                 "get": {"key": key, **get},
                 "get range": {**self._range(), **get},
@@ -211,7 +213,7 @@ class RandomLog:
         version = rng.choice((1, 2, 3))
         kinds = ["put", "put", "put", "delete", "add", "touch", "get", "put previous", "delete previous"]
         kinds += self._mostly([], ["get range", "get range", "delete range"] * 2, odds=3)
-        kinds += [[], ["rewrite", "rewrite previous", "put_unless"], ["restore", "restore"]][version - 1]
+        kinds += [[], ["rewrite", "rewrite previous", "put_unless"], ["restore", "bounded_add"] * 2][version - 1]
         compares = [rng.choice((self._compare, self._any_compare))() for _ in range(rng.choice((0, 0, 1, 2)))]
         failure = self._steps(kinds) if compares else []
         txn = Txn(compares=compares, success=self._steps(kinds), failure=failure, answer=self._mostly(b"", b"answer"))
@@ -257,25 +259,29 @@ class RandomLog:
         rng = self._rng
         fence = read_ledger(self.pair.model.view()).fence
         attempt = {"id": rng.randbytes(16), "home_group": 5, "fence": self._mostly(fence, 0, fence + 1)}
-        kinds = ["put", "put", "delete"] + ["rewrite", "put_unless"] * (version == 4)
+        kinds = (
+            ["put", "put", "delete"] + ["rewrite", "put_unless"] * (version >= 4) + ["bounded_add"] * 3 * (version == 5)
+        )
         txn = Txn(compares=[self._compare() for _ in range(rng.randrange(3))], success=self._steps(kinds)[-3:])
         queries = [self._query() for _ in range(rng.randrange(3))] if version > 2 and self._specs else []
         return {"attempt": attempt, "epoch": self._epoch(), "txn": txn, "queries": queries}
 
     def _prepare(self) -> bytes:
-        version = self._rng.randint(1, 4)
+        version = self._rng.randint(1, 5)
         return prepare_payloads[version](self._now_ms, pb.Prepare(group=7, **self._part(version)).SerializeToString())
 
     def _decide(self) -> bytes:
         rng = self._rng
-        version = rng.randint(1, 4)
+        version = rng.randint(1, 5)
         flags: dict[str, Any] = self._mostly({}, {"has_conflict": True}, {"is_declined": True}, odds=10)
+        if version == 5 and rng.random() < 0.3:
+            flags |= {"has_conflict": True, "refusal": b"status"}
         decide = pb.Decide(
             key=rng.choice(self._keys[:2]),
             request_id=self._request_id().encode(),
             fingerprint=bytes([self._mostly(0, 1, odds=4)]) * 16,
             votes=rng.choice(([pb.Vote(shard_id="other", revision=9, has_rows=True)], [pb.Vote(revision=9)], [])),
-            is_keyed=rng.random() < 0.2,
+            is_keyed=rng.random() < 0.4,
             answer=rng.choice((b"", b"answer")),
             **flags,
             **self._part(version),

@@ -11,6 +11,7 @@ from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.values import NUMBER_MAX
 from flotta_proto.flotta.txn_pb2 import (
     AddStep,
+    BoundedAddStep,
     Compare,
     DeleteStep,
     GetStep,
@@ -271,18 +272,30 @@ def _delete(rows: TxnRows, step: Any) -> StepResult:
 
 def _add(rows: TxnRows, step: Any) -> StepResult:
     add: AddStep = step.add
+    return _add_within(rows, BoundedAddStep(key=add.key, number=add.number))
+
+
+def _bounded_add(rows: TxnRows, step: Any) -> StepResult:
+    return _add_within(rows, step.bounded_add)
+
+
+def _add_within(rows: TxnRows, add: BoundedAddStep) -> StepResult:
     text = b"0"
-    expire_ms = 0
     if (row := rows.row(add.key)) is not None:
-        header, raw = row
-        text = value_of(raw)
-        expire_ms = header.expire_ms
+        text = value_of(row[1])
     if _NUMBER.fullmatch(text) is None:
         raise StepRefused(StepFailure.NO_NUMBER, add.key)
     number = int(text) + add.number
     if not -NUMBER_MAX <= number <= NUMBER_MAX:
         raise StepRefused(StepFailure.TOO_GREAT, add.key)
-    rows.write(add.key, b"%d" % number, expire_ms)
+    for name, is_beyond in (("min", number < add.min), ("max", number > add.max)):
+        if is_beyond and add.HasField(name):
+            numbers = b"%d %d %d " % (int(text), number, getattr(add, name))
+            raise StepRefused(StepFailure.OUT_OF_BOUNDS, numbers + add.key)
+    if row is None:
+        rows.put(add.key, b"%d" % number, add.ttl_ms)
+    else:
+        rows.write(add.key, b"%d" % number, row[0].expire_ms)
     return StepResult(number=number)
 
 
@@ -306,4 +319,5 @@ STEPS: Final[dict[str | None, Callable[[TxnRows, Any], StepResult]]] = {
     "rewrite": _rewrite,
     "put_unless": _put_unless,
     "restore": _restore,  # only in `kv.txn@3`
+    "bounded_add": _bounded_add,  # only in `kv.txn@3`, `kv.prepare@5` and `kv.decide@5`
 }

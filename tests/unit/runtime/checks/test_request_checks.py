@@ -21,6 +21,7 @@ from flotta_runtime.checks.refusals import SENTENCES
 from flotta_runtime.checks.requests import check_part, check_scan_options, check_txn, known_bytes, node_request_of
 
 LIMITS = RequestLimits(value_bytes_max=10)
+PLAIN = "without `previous`,"
 REQUESTS = {GET: gw.GetRequest, PUT: gw.PutRequest, DELETE: gw.DeleteRequest}
 UNKNOWN_FIELDS = b"\xa0\x7f\x01\xa9\x7f" + bytes(8)  # a varint and a fixed64
 PUT_K = {"put": {"key": b"k"}}
@@ -126,20 +127,21 @@ def test_checks_leave_absent_messages_absent() -> None:
 
 
 @pytest.mark.parametrize(
-    ("step", "kind", "effects"),
+    ("step", "kind", "makes_rows", "version"),
     [
-        ({"get": {"key": b"k", "range_end": b""}}, READ_TXN, set()),
-        ({"delete": {"key": b"k", "previous": True}}, TXN, set()),
-        ({"touch": {"key": b"k"}}, TXN, {"makes_rows"}),
-        ({"rewrite": {"key": b"k"}}, TXN, {"makes_rows", "has_extended_puts"}),
-        ({"put_unless": {"key": b"k", "unless_key": b"k"}}, TXN, {"makes_rows", "has_extended_puts"}),
-        ({"restore": {"key": b"k", "create_time_ms": 1}}, TXN, {"makes_rows", "restores"}),
+        ({"get": {"key": b"k", "range_end": b""}}, READ_TXN, False, 1),
+        ({"delete": {"key": b"k", "previous": True}}, TXN, False, 1),
+        ({"touch": {"key": b"k"}}, TXN, True, 1),
+        ({"rewrite": {"key": b"k"}}, TXN, True, 2),
+        ({"put_unless": {"key": b"k", "unless_key": b"k"}}, TXN, True, 2),
+        ({"restore": {"key": b"k", "create_time_ms": 1}}, TXN, True, 3),
+        ({"bounded_add": {"key": b"k", "min": 0, "max": 0}}, TXN, True, 3),
     ],
 )
-def test_effects_of_a_step(step: Any, kind: int, effects: set[str]) -> None:
-    checked = check_txn(Txn(compares=[Compare(key=b"first")], failure=[step]), LIMITS)
+def test_effects_of_a_step(step: Any, kind: int, makes_rows: bool, version: int) -> None:
+    checked = check_txn(Txn(compares=[Compare(key=b"first")], failure=[step]), RequestLimits())
     assert (checked.first_key, checked.kind) == (b"first", kind)
-    assert {name for name in ("makes_rows", "has_extended_puts", "restores") if getattr(checked, name)} == effects
+    assert (checked.makes_rows, checked.version) == (makes_rows, version)
 
 
 @pytest.mark.parametrize(
@@ -163,6 +165,7 @@ def test_effects_of_a_step(step: Any, kind: int, effects: set[str]) -> None:
             {"success": [{"put_unless": {"key": b"a", "unless_key": b"k"}}], "failure": [PUT_K]},
             "txn.success[0].unless_key must be the key of a put_unless in the same list and shard",
         ),
+        ({"success": [{"bounded_add": {"key": b"k"}}]}, "txn.success[0].value may need 20 bytes, and the limit is 10"),
         ({"success": [{"add": {"key": b"k"}}]}, "txn.success[0].value may need 20 bytes, and the limit is 10"),
         ({"success": [{"restore": {"key": b"k"}}]}, "txn.success[0].create_time_ms must be at least 1"),
         ({"success": [{"touch": {"key": b"k", "ttl_ms": TTL_MS_MAX + 1}}]}, "txn.success[0].ttl_ms is 4398046511105;"),
@@ -177,10 +180,24 @@ def test_invalid_transaction(fields: dict[str, Any], message: str) -> None:
 @pytest.mark.parametrize(
     ("fields", "message"),
     [
+        ({"min": 1, "max": 0}, "txn.success[0].min is greater than its max"),
+        ({"min": 0, "max": -1}, "txn.success[0].min is greater than its max"),
+        ({"ttl_ms": TTL_MS_MAX + 1}, "txn.success[0].ttl_ms is 4398046511105;"),
+    ],
+)
+def test_invalid_bounded_add(fields: dict[str, Any], message: str) -> None:
+    with pytest.raises(InvalidArgument) as caught:
+        check_part(Txn(success=[{"bounded_add": {"key": b"k", **fields}}]), RequestLimits())
+    assert caught.value.message.startswith(message)
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
         ({"failure": [PUT_K]}, "txn.failure and txn.answer must be empty"),
         ({"compares": [{"range_end": b""}]}, "txn.compares[0].target must be ROWS for a range"),
         *(
-            ({"success": [PUT_K, step]}, "txn.success[1] must be a put or a delete of one key, without `previous`,")
+            ({"success": [PUT_K, step]}, f"txn.success[1] must be a put, a bounded_add or a delete of one key, {PLAIN}")
             for step in (
                 {"get": {"key": b"k"}},
                 {"touch": {"key": b"k"}},
@@ -215,7 +232,7 @@ INCREMENT_WITH_TTL: dict[str, Any] = {
         ({"success": [PUT_K], "failure": [{"get": {"key": b"k"}}]}, False),
         ({"success": [{"put": {"key": b"k", "previous": True}}]}, False),
         ({"success": [{"delete": {"key": b"k", "previous": True}}]}, False),
-        ({"success": [{"restore": {"key": b"k", "create_time_ms": 1}}]}, False),
+        ({"success": [{"restore": {"key": b"k", "create_time_ms": 1}}]}, True),
         ({"success": [{"put": {"value": b"no key"}}]}, False),
     ],
 )

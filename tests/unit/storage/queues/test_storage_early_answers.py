@@ -143,6 +143,7 @@ def test_lane_opens_on_writes_and_closes_when_conditions_may_change() -> None:
     expected |= {
         "no_untimed_ids_at": None,
         "promoted_ms": 0,
+        "txn_version_max": 3,
         "takes_parts": True,
         "unlocked": 4,
         "has_unique_index": False,

@@ -22,6 +22,7 @@ from flotta._core.error_fields import as_partial
 from flotta._core.key_ranges import checked_deletion, checked_limit, checked_range
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
+from flotta._core.transactions.counters import add_step, has_bounds, plain_add
 from flotta._core.transactions.queue_gaps import QueueGaps
 from flotta.errors import BatchError, DecodeError, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration, Outcome, V
@@ -152,8 +153,9 @@ class AsyncConditional(Generic[V]):
         self._deleted_ranges.append(keys)
         return self._add(lambda result: result.count, delete=pb.DeleteStep(**_range_fields(keys)))
 
-    def increment(self, key: Data, by: int = 1) -> Self:
-        """Result: the sum. A missing key counts as 0. The key keeps its TTL.
+    def increment(self, key: Data, by: int = 1, *, min: int | None = None, max: int | None = None) -> Self:
+        """Result: the sum. A missing key counts as 0. The key keeps its TTL. If the sum is below `min` or above `max`,
+        the commit raises BoundError and writes nothing.
 
         Unless the table's type is `bytes`, `str` or `int`, the client checks the sum against it. That takes further
         round trips, and is refused after `otherwise`."""
@@ -161,8 +163,10 @@ class AsyncConditional(Generic[V]):
             raise InvalidArgumentError(
                 f"an increment after otherwise() cannot be checked against {values.name}; use transact and t.increment"
             )
-        step = pb.AddStep(key=arguments.one_key(key), number=arguments.number("by", by))
-        return self._add(lambda result: result.number, add=step)
+        add = add_step(arguments.one_key(key), by, min, max, None).bounded_add
+        if has_bounds(add):
+            return self._add(lambda result: result.number, bounded_add=add)
+        return self._add(lambda result: result.number, add=plain_add(add).add)
 
     def touch(self, key: Data, *, ttl_ms: Duration) -> Self:
         """Set the key's TTL. Result: whether the key exists."""

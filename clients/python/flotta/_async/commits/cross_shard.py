@@ -31,7 +31,6 @@ from flotta._core.transactions.txn_routing import (
     spans_shards,
 )
 from flotta.errors import (
-    DuplicateError,
     FlottaError,
     InvalidArgumentError,
     OutcomeUnknownError,
@@ -43,6 +42,12 @@ COMMIT_ACROSS = service(pb, "CrossShard", "transactions across shards")["Commit"
 NO_OPTIONS = pb.CrossShardRequest()
 _NO_QUERIES: TableQueries = {}
 LAYOUTS_MAX = 1_000
+_ROW_REASONS = (
+    ErrorReason.DUPLICATE_VALUE,
+    ErrorReason.OUT_OF_BOUNDS,
+    ErrorReason.NOT_A_NUMBER,
+    ErrorReason.NUMBER_TOO_LARGE,
+)
 
 
 async def answer_to(
@@ -65,9 +70,9 @@ async def answer_to(
     if (layout := layouts.get(table)) is not None and spans_shards(txn, *layout):
         try:
             return await _across_shards(calls, txns, attempts, options)
-        except DuplicateError:
-            raise
-        except (InvalidArgumentError, PreconditionFailedError):
+        except (InvalidArgumentError, PreconditionFailedError) as error:
+            if error.reason in _ROW_REASONS:
+                raise
             layouts.pop(table, None)  # the keys may be in one shard by now, where fewer limits apply
     request = pb.CommitRequest(table=table, ticket=options.ticket if txn.success else 0)
     request.txn.CopyFrom(txn)
@@ -128,7 +133,7 @@ async def _across_shards(
             request,
             attempts,
             writes=writes,
-            proves_nothing=_is_not_ok,
+            proves_nothing=_proves_nothing,
             retry_fields=retry_fields,
         )
         if response.turned_off:
@@ -147,7 +152,7 @@ async def retry_in_doubt(
 ) -> pb.CrossShardResponse:
     """Continue a shared commit under its request id."""
     response: pb.CrossShardResponse = await until_known(
-        calls, COMMIT_ACROSS, request, attempts, writes=True, proves_nothing=_is_not_ok, retry_fields=retry_fields
+        calls, COMMIT_ACROSS, request, attempts, writes=True, proves_nothing=_proves_nothing, retry_fields=retry_fields
     )
     return response
 
@@ -185,5 +190,6 @@ async def _home_id(calls: AsyncCalls, commit: pb.CrossShardRequest, attempts: At
     return table_of(response.status.shard_id)
 
 
-def _is_not_ok(response: pb.CrossShardResponse) -> bool:
-    return response.status.code != Status.OK
+def _proves_nothing(response: pb.CrossShardResponse) -> bool:
+    """Whether the response leaves an earlier attempt in doubt. The refusal of an add does not: the home records it."""
+    return response.status.code != Status.OK and not response.status.info.key

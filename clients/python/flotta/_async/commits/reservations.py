@@ -94,7 +94,7 @@ class AsyncReservation:
         if self._held is None or self._reads <= run.single_reads():
             return
         names = {table.name for table in self._held.tables}
-        names.update(name for name, table in run.tables.items() if table.has_reads() or table.written)
+        names.update(name for name, table in run.tables.items() if table.has_reads() or table.has_writes())
         layout = self._cluster.layouts.get(min(names))
         if len(names) > 1 or (layout is not None and layout[1] > 1):
             await self.release()

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
+from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.values import python_of, value_of
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -20,6 +21,7 @@ from flotta._core.messages import raise_unless_ok
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import READ, RetryPolicy, raise_in_doubt, renewed_id
 from flotta._core.tracing import add_trace
+from flotta._core.transactions.counters import has_bounds, plain_add
 from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError
 from flotta.models import Call, Data, Duration
 from flotta.transport.methods import Method, service
@@ -39,7 +41,7 @@ _RESULT_TOO_LARGE = "the call succeeded, but its result did not fit in the respo
 async def commit(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts, ticket: int = 0) -> pb.CommitResponse:
     """The cluster's answer to a transaction that was carried out."""
     response = await answer_to(calls, txn, attempts, ticket)
-    raise_unless_ok(response.status)
+    raise_unless_ok(response.status, calls.table or DEFAULT_TABLE)
     return response
 
 
@@ -97,14 +99,16 @@ async def until_known(
     return response
 
 
-async def increment(calls: AsyncCalls, key: Data, by: int, ttl_ms: Duration | None, timeout_ms: Duration | None) -> int:
-    name = arguments.one_key(key)
-    ttl = arguments.ttl_ms(ttl_ms)
-    add = pb.Step(add=pb.AddStep(key=name, number=arguments.number("by", by)))
-    txn = pb.Txn(success=[add])
-    if ttl:  # an AddStep keeps its row's TTL, so a new row must get one first
-        made = pb.Step(put=pb.PutStep(key=name, value=b"0", ttl_ms=ttl))
-        txn = pb.Txn(compares=[pb.Compare(key=name)], success=[add], failure=[made, add])
+async def increment(calls: AsyncCalls, step: pb.Step, timeout_ms: Duration | None) -> int:
+    """`step` is a `bounded_add`."""
+    add = step.bounded_add
+    if has_bounds(add):
+        txn = pb.Txn(success=[step])
+    elif add.ttl_ms:  # an AddStep keeps its row's TTL, so a new row must get one first
+        made = pb.Step(put=pb.PutStep(key=add.key, value=b"0", ttl_ms=add.ttl_ms))
+        txn = pb.Txn(compares=[pb.Compare(key=add.key)], success=[plain_add(add)], failure=[made, plain_add(add)])
+    else:
+        txn = pb.Txn(success=[plain_add(add)])
     response = await commit(calls, txn, calls.attempts(timeout_ms))
     return response.results[-1].number
 

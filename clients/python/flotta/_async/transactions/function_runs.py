@@ -132,7 +132,7 @@ class AsyncFunctionRun(RunAccesses):
     def may_delegate_dedup(self) -> bool:
         """Whether to let the shards drop duplicate jobs. If another shard must decide, that locks the deduplication key
         exclusively, so it is a last resort."""
-        has_other_home = bool(self.request_id or self.queries())
+        has_other_home = bool(self.request_id or self.queries() or self.has_adds())
         return not has_other_home or self.earlier_conflicts >= CONFLICTS_TO_LOCK_DEDUP
 
     def close_for_commit(self) -> None:
@@ -279,7 +279,7 @@ class AsyncFunctionRun(RunAccesses):
         if self.request_id or self.used_contention is not None:
             return False
         for table in self.tables.values():
-            if table.read or table.ranges or table.queries or table.guards or table.absent:
+            if table.read or table.ranges or table.queries or table.guards or table.absent or table.adds:
                 return False
         return self.jobs is None or self.jobs.are_plain()
 
@@ -324,7 +324,7 @@ class AsyncFunctionRun(RunAccesses):
         self, txns: dict[str, pb.Txn], kept_result: bytes
     ) -> pb.CommitResponse | pb.CrossShardResponse:
         response = await self._exchange(txns, self.new_attempts(), kept_result)
-        raise_unless_ok(response.status)
+        raise_unless_ok(response.status, next(iter(txns), ""))
         return response
 
     async def _exchange(

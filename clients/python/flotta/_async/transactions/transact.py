@@ -16,6 +16,7 @@ from typing import Any, TypeVar, cast
 
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.requests.request_limits import REQUEST_ID_BYTES_MAX
+from flotta_proto.flotta.txn_pb2 import Step
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.primitives import cancellations
@@ -115,11 +116,11 @@ async def transact(
         await run.merge_duplicates(attempts)
 
 
-async def increment(calls: AsyncCalls, key: Data, by: int, ttl_ms: Duration | None, timeout_ms: Duration | None) -> int:
+async def increment(calls: AsyncCalls, step: Step, timeout_ms: Duration | None) -> int:
     """For a table whose type must accept the sum, which a shard cannot check."""
 
     async def add(t: AsyncTransaction[Any]) -> int:
-        return await t._increment(key, by, ttl_ms)
+        return await t._increment(step)
 
     return await transact(calls, add, timeout_ms)
 

@@ -18,10 +18,11 @@ from flotta._async.primitives import returned_by
 from flotta._async.transactions.function_runs import AsyncFunctionRun, CommitState
 from flotta._async.transactions.txn_reads import AsyncTransactionReads
 from flotta._core import arguments
+from flotta._core.transactions.counters import add_step, sum_of
 from flotta._core.transactions.kept_results import encode_result
 from flotta._core.transactions.running_functions import OpenTransaction, RunningFunction
-from flotta._core.transactions.txn_accesses import put_step, written_entry
-from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented
+from flotta._core.transactions.txn_accesses import put_step
+from flotta._core.transactions.txn_fields import KeyErrors, describe
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
 from flotta.models import Codec, Data, Duration, Entry, TableInfo, V
 
@@ -111,7 +112,7 @@ class AsyncTransaction(AsyncTransactionReads[V]):
             self._write(name, step)
             self._note_writer()
             if if_absent and (earlier is None or earlier.HasField("put")):
-                self._run.tables[self._table].absent[name] = earlier is None
+                self._run.tables[self._table].absent[name] = earlier is None and name not in self._accesses.adds
 
     def _encode_read_row(self, key: bytes, value: object) -> bytes:
         own = self._written.get(key)
@@ -125,28 +126,49 @@ class AsyncTransaction(AsyncTransactionReads[V]):
             step = pb.Step(delete=pb.DeleteStep(key=name))
         self._write(name, step)
 
-    @tracked
-    @observed("t.increment", rows=one_row)
-    async def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration | None = None) -> int:
-        """Like `AsyncTable.increment`, as a read and a write of this transaction. An existing key keeps its expiry
-        time."""
-        return await self._increment(key, by, ttl_ms)
+    def add(
+        self, key: Data, by: int = 1, *, min: int | None = None, max: int | None = None, ttl_ms: Duration | None = None
+    ) -> None:
+        """Add `by` to the integer under `key` when the transaction commits. It does not read the key, so concurrent
+        adds never conflict. A missing key counts as 0, and then expires after `ttl_ms`; an existing one keeps its TTL.
 
-    async def _increment(self, key: Data, by: int, ttl_ms: Duration | None) -> int:
+        If the sum would be below `min` or above `max`, `transact` raises BoundError and writes nothing. Several adds to
+        one key are checked in order. The table's type must be `bytes`, `str` or `int`.
+
+        If the transaction also reads the key, or queries an index of its table, the add works like `increment`: reads
+        see the sum, other writers cause conflicts, and the add or the read may raise the error.
+        """
         with KeyErrors(self._table, key) as name:
-            by, ttl = arguments.number("by", by), arguments.ttl_ms(ttl_ms)
-        (entry,) = await self._get_all([name], decode=False)
+            step = add_step(name, by, min, max, ttl_ms)
+            if self._values is not None and not self._values.holds_any_sum:
+                raise InvalidArgumentError(
+                    f"t.add cannot check its sum against {self._values.name}: use t.increment, or a table of int"
+                )
         with self._lock:
             self._run.check_open()
-            if (own := self._written.get(name)) is not None:  # perhaps by another task, during the read
-                entry = written_entry(own)
-            number = incremented(self._table, name, b"0" if entry is None else entry.value, by)
+            self._accesses.add(self._table, step)
+
+    @tracked
+    @observed("t.increment", rows=one_row)
+    async def increment(
+        self, key: Data, by: int = 1, *, min: int | None = None, max: int | None = None, ttl_ms: Duration | None = None
+    ) -> int:
+        """Like `AsyncTable.increment`, as a read and a write of this transaction. An existing key keeps its expiry
+        time. If you do not need the sum, `add` avoids conflicts."""
+        with KeyErrors(self._table, key) as name:
+            step = add_step(name, by, min, max, ttl_ms)
+        return await self._increment(step)
+
+    async def _increment(self, step: pb.Step) -> int:
+        add = step.bounded_add
+        await self._get_all([add.key], decode=False)
+        with self._lock:
+            self._run.check_open()
+            entry = self._accesses.known_entry(add.key)  # another task may have written it during the read
+            number = sum_of(self._table, add, None if entry is None else entry.value)
             if self._values is not None and not self._values.holds_any_sum:
-                self._values.check_sum(name, number)
-            if entry is None:
-                self._accesses.write(name, put_step(name, b"%d" % number, ttl))
-            else:
-                self._accesses.rewrite(entry, b"%d" % number)
+                self._values.check_sum(add.key, number)
+            self._accesses.write_sum(add, number)
         return number
 
     @overload

@@ -6,7 +6,7 @@ Invariant: a query is on record before its rows are decoded, so an error about t
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, Generic, NamedTuple
@@ -44,6 +44,7 @@ class QueryingRun(NamedTuple):
     check_open: Callable[[], None]
     new_attempts: Callable[[], Attempts]
     decoded: Callable[[Entry], Entry[Any]]
+    read_counters: Callable[[], Awaitable[None]]
 
 
 class AsyncTransactionIndex(Generic[V]):
@@ -119,6 +120,7 @@ class AsyncTransactionIndex(Generic[V]):
         """The first `needed` entries, undecoded. 0: all."""
         run = self._run
         table = run.accesses.tables[run.table]
+        await run.read_counters()
         with run.lock:
             run.check_open()
             written = table.indexed_writes()

@@ -39,6 +39,8 @@ if TYPE_CHECKING:
     from flotta._async.indexes.indexes import AsyncIndex
     from flotta._async.transactions.txn_indexes import AsyncTransactionIndex
 
+_ALL_KEYS = ScannedRange(b"", b"")
+
 
 class AsyncTransactionReads(Generic[V]):
     """The reads of a transaction in one table. They include its earlier writes."""
@@ -190,8 +192,23 @@ class AsyncTransactionReads(Generic[V]):
             self._run.note_get(began_s, time.monotonic())
             for key, entry in zip(missing, entries, strict=True):
                 by_key[key] = self._read.setdefault(key, entry)  # concurrent reads of a key all return the first answer
+            if own_writes and self._accesses.adds:
+                self._include_adds(by_key)
         entries = list(map(by_key.__getitem__, keys))
         return self._all_decoded(entries) if decode and self._values is not None else entries
+
+    def _include_adds(self, by_key: dict[bytes, Entry | None]) -> None:
+        for key in by_key:
+            if key in self._accesses.adds:
+                self._accesses.apply_adds(self._table, key)
+                by_key[key] = self._accesses.known_entry(key)
+
+    async def _read_counters(self, bounds: ScannedRange = _ALL_KEYS) -> None:
+        """Read the rows that this run has added to, so that a scan or a query can merge their sums."""
+        with self._lock:
+            keys = [key for key in self._accesses.unread_counters() if bounds.has(key)]
+        if keys:
+            await self._get_all(keys, decode=False)
 
     def _find_known(self, keys: list[bytes], by_key: dict[bytes, Entry | None], *, own_writes: bool) -> list[bytes]:
         """Add to `by_key` what this run has written or read. Returns the other keys, each once."""
@@ -249,6 +266,7 @@ class AsyncTransactionReads(Generic[V]):
         keys = checked_range(prefix, start, end)
         request = scan_request(*keys, reverse=reverse)
         bounds = ScannedRange(*keys.bounds())
+        await self._read_counters(bounds)
         with self._lock:
             self._run.check_open()
             written = {key: step for key, step in self._written.items() if bounds.has(key)}
@@ -290,5 +308,6 @@ class AsyncTransactionReads(Generic[V]):
             check_open=self._run.check_open,
             new_attempts=self._run.new_attempts,
             decoded=self._decoded,
+            read_counters=self._read_counters,
         )
         return AsyncTransactionIndex(run, self._calls.of_table(self._calls.table, self._values), name)

@@ -103,7 +103,7 @@ def raise_in_doubt(response: WriteResponse) -> None:
     if isinstance(response, CallResponse) and response.decided:
         return
     status = response.status
-    if duplicate_index(status):  # the shard records it under the request id
+    if duplicate_index(status) or status.info.key:  # the shard records these refusals under the request id
         return
     if response.untimely or status.code == pb.Status.RATE_LIMITED or ERRORS.get(status.code) in _PROVE_NOTHING:
         raise errors.OutcomeUnknownError(f"an earlier attempt may have been carried out; {status.message}")

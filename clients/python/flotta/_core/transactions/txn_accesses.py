@@ -8,9 +8,10 @@ from typing import NamedTuple
 
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.queue_rows import QUEUE_PREFIX
-from flotta_cluster.requests.txn_checks import SCANNED_ROWS_MAX, STEPS_MAX
+from flotta_cluster.requests.txn_checks import SCANNED_ROWS_MAX, STEPS_MAX, always_true_compare
 from flotta_proto.flotta import txn_pb2 as pb
 
+from flotta._core.transactions.counters import sum_of
 from flotta._core.transactions.txn_fields import describe
 from flotta._core.transactions.txn_routing import step_key
 from flotta.errors import InvalidArgumentError
@@ -40,6 +41,7 @@ class TableAccesses:
     range_rows: dict[bytes, Entry] = field(default_factory=dict)  # stored rows that `ranges` or `queries` validate
     decoded: dict[object, dict[bytes, bytes]] = field(default_factory=dict)  # the rows that each codec has read
     written: dict[bytes, pb.Step] = field(default_factory=dict)
+    adds: dict[bytes, list[pb.Step]] = field(default_factory=dict)  # to rows that it has not read; before `written`
     kept_expiries: dict[bytes, Entry] = field(default_factory=dict)  # stored rows whose put keeps their expiry time
     absent: dict[bytes, bool] = field(default_factory=dict)  # keys put with `if_absent`; False: after its own put
     guards: dict[bytes, pb.Compare] = field(default_factory=dict)  # conditions of writes to queues
@@ -60,12 +62,52 @@ class TableAccesses:
         if own is None and entry.expire_time_ms:
             self.kept_expiries[entry.key] = entry
 
+    def add(self, table: str, step: pb.Step) -> None:
+        """Take a `bounded_add`. Its shard computes the sum, unless this run knows the row."""
+        add = step.bounded_add
+        self.read_range_rows((add.key,))
+        if add.key in self.read or add.key in self.written:
+            self.apply_adds(table, add.key)
+            entry = self.known_entry(add.key)
+            self.write_sum(add, sum_of(table, add, None if entry is None else entry.value))
+        else:
+            self.adds.setdefault(add.key, []).append(step)
+
+    def unread_counters(self) -> list[bytes]:
+        """The keys whose values depend on `adds`."""
+        return [key for key in self.adds if key not in self.written]
+
+    def apply_adds(self, table: str, key: bytes) -> None:
+        """Turn the adds to a row that has just been read into a put. If one is refused, they all stay."""
+        if key not in self.adds or key in self.written:
+            return
+        entry = self.read[key]
+        digits = None if entry is None else entry.value
+        for step in self.adds[key]:
+            number = sum_of(table, step.bounded_add, digits)
+            digits = b"%d" % number
+        self.write_sum(self.adds.pop(key)[0].bounded_add, number)
+
+    def known_entry(self, key: bytes) -> Entry | None:
+        """The row of a key that this run has written or read."""
+        return written_entry(self.written[key]) if key in self.written else self.read[key]
+
+    def write_sum(self, add: pb.BoundedAddStep, number: int) -> None:
+        """Store the result of an add to a known row."""
+        if (entry := self.known_entry(add.key)) is None:
+            self.write(add.key, put_step(add.key, b"%d" % number, add.ttl_ms))
+        else:
+            self.rewrite(entry, b"%d" % number)
+
+    def has_writes(self) -> bool:
+        return bool(self.written or self.adds)
+
     def has_reads(self) -> bool:
         return bool(self.read or self.ranges or self.queries)
 
     def has_only_read(self, key: bytes) -> bool:
         """Whether the commit validates the key's stored row, and the function still sees that row."""
-        return (key in self.read or key in self.range_rows) and key not in self.written
+        return (key in self.read or key in self.range_rows) and key not in self.written and key not in self.adds
 
     def keep_range_rows(self, entries: Iterable[Entry]) -> None:
         """Later reads of these keys need no request, and no compare of their own."""
@@ -89,6 +131,8 @@ class TableAccesses:
         steps = txn.success
         compares = txn.compares
         if write:
+            for adds in self.adds.values():
+                steps.extend(adds)
             for step in self.written.values():
                 steps.add().CopyFrom(step)
         for key, entry in self.read.items():
@@ -108,9 +152,13 @@ class TableAccesses:
             compares.extend(self.ranges)
         return txn
 
-    def compare_updated_row(self, txn: pb.Txn) -> None:
-        """Give the first scanned row that was also written a compare of its own. Its shard then decides, and so takes
-        no lock on the row that others most likely want too."""
+    def compare_contended_row(self, txn: pb.Txn) -> None:
+        """Begin with a compare of the first counter, or else of the first scanned row that was also written. Its shard
+        then decides, and so takes no lock on the row that others most likely want too."""
+        if self.adds:
+            if txn.compares:
+                txn.compares.insert(0, always_true_compare(next(iter(self.adds))))
+            return
         for key in self.written:
             if (entry := self.read.get(key)) is not None and entry is self.range_rows.get(key):
                 txn.compares.insert(0, pb.Compare(key=key, target=_VERSION, version=entry.version))
@@ -186,8 +234,9 @@ class RunAccesses:
                 reason=ErrorReason.TOO_MANY_ITEMS,
             )
         for name, txn in txns.items():
-            if self.tables[name].range_rows and write and count + len(txns) <= STEPS_MAX:
-                self.tables[name].compare_updated_row(txn)
+            table = self.tables[name]
+            if (table.adds or table.range_rows) and write and count + len(txns) < STEPS_MAX:
+                table.compare_contended_row(txn)
         return txns
 
     def queries(self) -> list[pb.IndexRead]:
@@ -201,7 +250,10 @@ class RunAccesses:
         return self.scanned if sum(len(rows.keys) for rows in self.scanned) <= SCANNED_ROWS_MAX else []
 
     def only_reads(self) -> bool:
-        return not any(table.written for table in self.tables.values())
+        return not any(table.has_writes() for table in self.tables.values())
+
+    def has_adds(self) -> bool:
+        return any(table.adds for table in self.tables.values())
 
     def written_in(self, place: Place | None) -> dict[bytes, pb.Step]:
         """The writes to the table of `place`."""

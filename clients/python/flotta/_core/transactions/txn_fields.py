@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 
 from flotta_cluster.error_info import ErrorReason
@@ -10,9 +9,7 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._core import arguments
-from flotta.errors import FlottaError, InvalidArgumentError, PayloadTooLargeError, PreconditionFailedError
-
-_NUMBER = re.compile(rb"-?[0-9]{1,19}")
+from flotta.errors import FlottaError, InvalidArgumentError, PayloadTooLargeError
 
 
 def describe(table: str, key: object) -> str:
@@ -51,17 +48,3 @@ def name_large_value(error: FlottaError, txns: Mapping[str, Txn]) -> None:
     if size and keys:
         places = " or ".join(describe(*place) for place in keys.items())
         error.args = (f"value is {size} bytes long; the limit is {error.limit} ({places})",)
-
-
-def is_integer(value: bytes) -> bool:
-    return _NUMBER.fullmatch(value) is not None
-
-
-def incremented(table: str, key: bytes, value: bytes, by: int) -> int:
-    """The same rules as for `increment` outside a transaction."""
-    if not is_integer(value) or abs(int(value) + by) >= 1 << 63:
-        reason = ErrorReason.NUMBER_TOO_LARGE if is_integer(value) else ErrorReason.NOT_A_NUMBER
-        raise PreconditionFailedError(
-            f"the value and the sum must be 64-bit integers ({describe(table, key)})", reason=reason
-        )
-    return int(value) + by

@@ -30,8 +30,9 @@ def begins_with_written_key(txn: pb.Txn) -> bool:
 
 def home_rank(txn: pb.Txn, *, has_queries: bool) -> tuple[bool, ...]:
     """The table with the least rank should decide. The deciding shard takes no lock, and that of a query would cover a
-    whole shard."""
-    return not has_queries, not begins_with_written_key(txn), not txn.success
+    whole shard. A lock on a counter would make all its writers queue."""
+    has_adds = bool(txn.success) and txn.success[0].HasField("bounded_add")  # they come first
+    return not has_adds, not has_queries, not begins_with_written_key(txn), not txn.success
 
 
 def any_key(table: pb.CrossShardRequest.Table) -> bytes:
@@ -43,7 +44,14 @@ def any_key(table: pb.CrossShardRequest.Table) -> bytes:
 
 
 def step_key(step: pb.Step) -> bytes:
-    return step.put.key or step.delete.key or step.get.key or step.rewrite.key or step.put_unless.key
+    return (
+        step.put.key
+        or step.delete.key
+        or step.bounded_add.key
+        or step.get.key
+        or step.rewrite.key
+        or step.put_unless.key
+    )
 
 
 def spans_shards(txn: pb.Txn, table_id: str, shard_count: int) -> bool:

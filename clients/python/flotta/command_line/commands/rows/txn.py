@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.requests.txn_checks import step_key
 from flotta_proto.flotta import txn_pb2 as pb
 from typer import Argument
 
@@ -30,6 +31,7 @@ from flotta.errors import InvalidArgumentError, PreconditionFailedError
 FILE_HINT = 'for example: {"if": [{"key": "a", "exists": false}], "then": [{"put": "a", "value": "1"}]}'
 UNKNOWN_HINT = "the transaction may or may not have committed: read a key that it writes before retrying"
 CONDITION_HINT = "nothing was done; correct the problem above"
+_ADDS = ("add", "bounded_add")
 
 
 def txn(
@@ -45,7 +47,7 @@ def txn(
     shard. If a condition is false, the "else" steps run and the exit code is 3.
 
     A condition has a "key" and one of "exists", "version" and "value". The steps are "get", "put", "delete", "add",
-    "touch" and "persist".
+    "touch" and "persist". If the sum of an "add" is below its "min" or above its "max", nothing is written.
 
     The relations "greater" and "less" compare versions, and two values that are decimal numbers, as numbers. They
     compare other values byte by byte.
@@ -104,7 +106,7 @@ def _facts(step: pb.Step, result: pb.StepResult) -> dict[str, Any]:
     if kind == "get":
         rows = [as_json("key", row.key) | as_json("value", row.value) | {"version": row.version} for row in result.rows]
         return {"rows": rows, "more": result.more}
-    if kind == "add":
+    if kind in _ADDS:
         return {"number": result.number}
     return {} if kind == "put" else {"count": result.count}
 
@@ -117,5 +119,5 @@ def _print_result(step: pb.Step, result: pb.StepResult) -> None:
             print(f"{single_line(row.key)}\t{single_line(row.value)}")
         if result.more:
             print(f"flotta: more rows match {shown(step.get.key)} than were printed", file=sys.stderr)
-    elif kind == "add":
-        print(f"{single_line(step.add.key)}\t{result.number}")
+    elif kind in _ADDS:
+        print(f"{single_line(step_key(step))}\t{result.number}")
