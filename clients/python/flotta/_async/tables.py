@@ -291,17 +291,23 @@ class AsyncTable(AsyncKeyCalls[V]):
         progress = WatchProgress(self._calls.table, begins, after=token, present=flag("present", present))
         return AsyncWatch(self._calls, progress, timeout_ms)
 
-    async def live(self, prefix: Data = OMITTED, *, timeout_ms: Duration | None = None) -> AsyncLive[bytes, V]:
+    async def live(
+        self, prefix: Data = OMITTED, *, max_staleness_ms: Duration | None = None, timeout_ms: Duration | None = None
+    ) -> AsyncLive[bytes, V]:
         """Return a read-only dict of the keys that start with `prefix`, kept in sync with the table. The call waits
         until all rows are loaded, and raises UnavailableError if that takes longer than `timeout_ms` (default: 30
         seconds).
 
         Reads are served from local memory and usually lag other clients' writes by a few milliseconds. Create one copy
         and reuse it: it stays open until you close it or the client.
+
+        In an outage, the copy serves its last state. With `max_staleness_ms`, which is 100 or more, a read includes
+        every write and expiry that is older than that, or raises UnavailableError.
         """
         from flotta._async.watches import live
 
-        return await live.AsyncLive[bytes, V](self._calls, checked_prefix(prefix), live.AS_BYTES)._start(timeout_ms)
+        copy = live.AsyncLive[bytes, V](self._calls, checked_prefix(prefix), live.AS_BYTES, max_staleness_ms)
+        return await copy._start(timeout_ms)
 
     @observed("transact")
     async def transact(

@@ -13,7 +13,7 @@ from flotta_cluster.errors import HistoryCompacted, KvCode, RateLimited, Service
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.request_limits import SNAPSHOT_IDLE_MS, VALUE_BYTES_MAX
 from flotta_proto.flotta.storage_pb2 import ShardSplit
-from flotta_proto.flotta.watch_pb2 import WatchRequest
+from flotta_proto.flotta.watch_pb2 import ProveRequest, ShardProof, WatchRequest
 from flotta_runtime.security.credentials import PRESENTED
 from flotta_runtime.single_flight import Spawn
 
@@ -29,6 +29,7 @@ from flotta_gateway.watches.delivery import Delivery
 from flotta_gateway.watches.feeds import Feed
 from flotta_gateway.watches.messages import position_message
 from flotta_gateway.watches.present_rows import PAGE_ROWS, PresentRows
+from flotta_gateway.watches.proofs import ProofRequest
 from flotta_gateway.watches.revision_lookup import RevisionLookup
 from flotta_gateway.watches.slow_watchers import SlowWatchers
 from flotta_gateway.watches.watcher import Watcher, Writer
@@ -100,16 +101,26 @@ class Watches:
                 del self._open[watcher]
                 self._forget(watcher)
 
-    async def _opened(self, request: WatchRequest, deadline_ms: float, writer: Writer) -> Watcher:
-        """A watcher that follows no feed yet."""
-        name = request.table or DEFAULT_TABLE
+    async def prove(self, request: ProveRequest, deadline_ms: float) -> list[ShardProof]:
+        """Raises a ServiceError or RequestFailed."""
+        after = positions.revisions_of(request.after)
+        table = await self._admitted(request.table or DEFAULT_TABLE, deadline_ms)
+        positions.check_origin(request.after, self.routing.maps.current.cluster_id, table)
+        return await ProofRequest(self.routing.dispatcher, table, request.prefix, deadline_ms).prove(after)
+
+    async def _admitted(self, name: str, deadline_ms: float) -> PinnedTable:
+        """The table, if the caller may read it. Counts one request."""
         await self.routing.shards(name, deadline_ms)  # raises an error for a missing table
         routes = self.routing.maps.current.table(name)
         if routes is None:
             raise Unavailable(f"table {name!r} is being dropped", ErrorInfo(ErrorReason.TABLE_DROPPING))
-        table = PinnedTable(name, routes.table_id)
+        self._permissions.admit_reader(PRESENTED.get(), routes.table_id, name, self.clock.monotonic_ms())
+        return PinnedTable(name, routes.table_id)
+
+    async def _opened(self, request: WatchRequest, deadline_ms: float, writer: Writer) -> Watcher:
+        """A watcher that follows no feed yet."""
+        table = await self._admitted(request.table or DEFAULT_TABLE, deadline_ms)
         presented = PRESENTED.get()
-        self._permissions.admit_reader(presented, table.table_id, name, self.clock.monotonic_ms())
         watcher = Watcher(
             table, request.prefix, presented, writer, self.memory, self._forget, follows_splits=request.follows_splits
         )

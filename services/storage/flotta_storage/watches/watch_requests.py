@@ -163,7 +163,9 @@ class ShardWatches:
                 answer([self._shards.locked(request, replica, blocked)], NOT_CHARGED)
             else:
                 last = ShardChanges(cross_shard_revision=replica.ledger().last_revision).SerializeToString()
-                answer([_done(request, state, replica.applied_revision(), changes=last)], NOT_CHARGED)
+                newest = _done(request, state, replica.applied_revision(), changes=last)
+                newest.time_ms = self._shards.stamps.of(replica)
+                answer([newest], NOT_CHARGED)
 
         # The revision covers all acknowledged writes, and a part that is open may belong to one.
         settle = partial(

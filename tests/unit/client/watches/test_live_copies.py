@@ -305,3 +305,15 @@ async def test_callback_gets_the_keys_of_deleted_ranges_and_reloads(client: Asyn
         await watches.forget()
         await watches.end(StatusCode.OUT_OF_RANGE)
         await until(lambda: followed[b"other"] is None)
+
+
+@pytest.mark.parametrize(("bound", "problem"), [(0, "more than 0"), (99, "100 or more"), ("1", "whole number")])
+async def test_invalid_bound_is_refused(client: AsyncClient, bound: Any, problem: str) -> None:
+    with pytest.raises(flotta.InvalidArgumentError, match=f"max_staleness_ms.*{problem}"):
+        await client.live(max_staleness_ms=bound)
+
+
+async def test_bound_needs_a_gateway_that_can_prove_it(client: AsyncClient) -> None:
+    with pytest.raises(flotta.InvalidArgumentError) as refused:
+        await client.live(max_staleness_ms=1_000)
+    assert refused.value.reason == flotta.ErrorReason.UPGRADE_REQUIRED

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pytest
 from flotta import Change
 from flotta._core.watches import sorted_keys
-from flotta._core.watches.live_rows import LiveRows
+from flotta._core.watches.live_rows import LiveRows, Rows
 from flotta._sync.watches.live import AS_BYTES
 
 pytestmark = pytest.mark.slow
@@ -81,7 +81,7 @@ def test_a_copy_equals_a_dict_that_gets_the_same_changes(seed: int, monkeypatch:
     for revision in range(1, 400):
         if draw.random() < 0.02:  # as after a CompactedError
             expected = dict.fromkeys(draw.sample(keys, 40), b"reloaded")
-            copy._replace(dict(expected))
+            copy._replace(Rows(expected))
         shards = draw.choice([1, 3])
         change = Change(
             revision=revision,

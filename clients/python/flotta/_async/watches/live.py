@@ -5,6 +5,8 @@ Invariants:
   several shards, a state may have a change of one shard without an earlier one of another.
 - While the cluster rejects the copy's watch, reads raise that error. During an outage or rate limiting, reads return
   the last known state.
+- With a bound on staleness, a read raises unless a proof (`freshness.py`) covers all writes and expiries that are older
+  than the bound.
 - Once a copy has loaded all rows, it stops only when it or its client is closed.
 - In a forked child the first read restarts the copy, and waits for its rows. A child that never reads it connects to
   nothing.
@@ -16,25 +18,29 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Self
 
 from flotta_cluster.hashing import table_key_hash
 from flotta_cluster.ranges import after_prefix
 from flotta_cluster.tables.namespace_rows import HIDDEN_START
+from flotta_proto.flotta.watch_pb2 import ShardProof
 from flotta_proto.kvdb.gateway_pb2 import GetRequest
 
 from flotta import _threads
 from flotta._async.calls import AsyncCalls
 from flotta._async.channels import CLOSED
 from flotta._async.primitives import Background, Event, from_any_thread, run_in_thread
+from flotta._async.watches.live_proofs import AsyncProver, ProofEvents
 from flotta._async.watches.watches import PAUSE_S, AsyncWatch
 from flotta._core import arguments
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
 from flotta._core.values import decode_change
-from flotta._core.watches.live_rows import Key, LiveRows, RowForm
+from flotta._core.watches.expiries import Expiries
+from flotta._core.watches.freshness import Proof
+from flotta._core.watches.live_rows import Key, LiveRows, RowForm, Rows
 from flotta._core.watches.range_guard import guarded
 from flotta._core.watches.watch_progress import WatchProgress
 from flotta.changes import Change, with_deleted_keys
@@ -45,6 +51,7 @@ from flotta.primatomic_errors import namespace_error
 START_TIMEOUT_MS = 30_000
 REFUSED_PAUSES = 5  # a refused copy asks again after so many usual pauses
 RECENT_KEYS_MAX = 4_096
+STALENESS_MS_MIN = 100
 
 _WAS_CLOSED = "this copy was closed"
 _LOG = logging.getLogger("flotta")
@@ -67,11 +74,15 @@ class AsyncLive(LiveRows[Key, V]):
     The first read after a fork blocks even in an event loop. If the copy cannot sync then, it serves its state as of
     the fork.
 
+    With `max_staleness_ms`, it never serves rows that are older than that: reads raise UnavailableError instead.
+
     A value that does not fit the table's type raises DecodeError only when it is read.
     """
 
-    def __init__(self, calls: AsyncCalls, prefix: bytes, form: RowForm[Key]) -> None:
-        super().__init__(form, calls.values)
+    def __init__(
+        self, calls: AsyncCalls, prefix: bytes, form: RowForm[Key], max_staleness_ms: Duration | None = None
+    ) -> None:
+        super().__init__(form, calls.values, _checked_bound_ms(max_staleness_ms))
         self._calls = calls.of_table(calls.table)
         self._callbacks: list[Callable[[Change[V]], object]] = []
         self._waiters: list[Callable[[], None]] = []  # are woken at each change
@@ -86,7 +97,8 @@ class AsyncLive(LiveRows[Key, V]):
         self._restarted: dict[int, _threads.Event] = {}  # the same for each forked process
         self._stops: dict[int, Callable[[], None]] = {}  # end the restarted copy of each process
         self._is_over = False
-        self._trouble = ""
+        self._expiries = Expiries()  # only with a bound
+        self._shard_times: Sequence[ShardProof] = ()  # of the last proof
         self._following: Background | None = None
 
     async def __aenter__(self) -> Self:
@@ -233,7 +245,11 @@ class AsyncLive(LiveRows[Key, V]):
                 pause_s = PAUSE_S
                 try:
                     await self._reload(on_known)
-                except (CompactedError, UnavailableError, RateLimitedError) as error:
+                except CompactedError as error:
+                    self._trouble = str(error)
+                    if self._bound_ms:  # so that a merge of shards fails no read
+                        pause_s = min(pause_s, self._bound_ms / 10_000)
+                except (UnavailableError, RateLimitedError) as error:
                     self._trouble = str(error)
                 except FlottaError as error:
                     if self._followed is None:
@@ -246,7 +262,7 @@ class AsyncLive(LiveRows[Key, V]):
                         raise UnavailableError(self._trouble) from error
                     _LOG.warning("a live copy of table %s is not kept up to date: %s", self._calls.table, self._trouble)
                     pause_s *= REFUSED_PAUSES
-                if self._followed is not None:
+                if self._followed is not None and (self._known.is_set() or not self._bound_ms):
                     on_known()  # a forked child shows the last state
                 if gateways.are_closed:
                     end = UnavailableError(CLOSED)
@@ -267,30 +283,89 @@ class AsyncLive(LiveRows[Key, V]):
         if self._closed.is_set():
             return
         async with self._watch as changes:
-            fresh: dict[bytes, bytes] = {}
+            fresh = Rows()
+            expiries = Expiries()
             async for change in changes:
+                if self._bound_ms and change.cleared:  # the rows are sent again
+                    expiries = Expiries()
                 self._apply(change, fresh)
+                if self._bound_ms:
+                    expiries.note(change, ())
                 if progress.is_whole:
                     break
             else:
                 return
-            self._recent.clear()
-            old_keys = list(self._rows) if self._failure is None else None  # a failure has emptied the copy
-            self._replace(fresh)
-            self._followed = self._watch
-            (self._table_id, self._applied) = progress.position()
-            rows: list[tuple[bytes, bytes | None]] = list(fresh.items()) if self._callbacks else []
-            everything = [(self._prefix, after_prefix(self._prefix) or None)]
-            self._announce(
-                Change(revision=0, time_ms=0, rows=rows, cleared=everything, _times=[(0, 0, 0, 0)] * len(rows)),
-                old_keys,
-            )
-            on_known()
-            async for change in changes:
+            self._show(fresh, expiries, progress)
+            if self._bound_ms:
+                await self._follow_with_proofs(changes, progress, on_known)
+            else:
+                on_known()
+                await self._follow_changes(changes)
+
+    def _show(self, fresh: Rows, expiries: Expiries, progress: WatchProgress) -> None:
+        """Replace all rows. They are newer than the old ones, so the last proof covers them too."""
+        self._recent.clear()
+        old_keys = list(self._rows) if self._failure is None else None  # a failure has emptied the copy
+        place = progress.position()
+        if place.table_id == self._table_id:
+            expiries.expire(place.table_id, self._shard_times)
+        fresh.expired = expiries.expired
+        self._expiries = expiries
+        self._replace(fresh)
+        self._followed = self._watch
+        self._table_id = place.table_id
+        self._applied = place.revisions
+        rows: list[tuple[bytes, bytes | None]] = list(fresh.items()) if self._callbacks else []
+        everything = [(self._prefix, after_prefix(self._prefix) or None)]
+        self._announce(
+            Change(revision=0, time_ms=0, rows=rows, cleared=everything, _times=[(0, 0, 0, 0)] * len(rows)), old_keys
+        )
+
+    async def _follow_changes(self, changes: AsyncWatch) -> None:
+        async for change in changes:
+            if self._bound_ms:
+                with self._writing:
+                    cleared_keys = self._apply(change)
+                    self._expiries.note(change, cleared_keys)
+            else:
                 cleared_keys = self._apply(change)
-                if len(self._recent) > RECENT_KEYS_MAX:
-                    self._recent.clear()
-                for key, _ in change.rows:
-                    self._recent[key] = change.revision
-                self._applied[change.shard_index, change.shard_count] = change.revision
-                self._announce(change, cleared_keys)
+            if len(self._recent) > RECENT_KEYS_MAX:
+                self._recent.clear()
+            for key, _ in change.rows:
+                self._recent[key] = change.revision
+            self._applied[change.shard_index, change.shard_count] = change.revision
+            self._announce(change, cleared_keys)
+
+    async def _follow_with_proofs(
+        self, changes: AsyncWatch, progress: WatchProgress, on_known: Callable[[], None]
+    ) -> None:
+        def accept(proof: Proof) -> None:
+            self._expiries.expire(self._table_id, proof.shards)
+            self._shard_times = proof.shards
+            self._proven_ms = proof.sent_ms
+            self._trouble = ""
+            if self._is_proven():
+                on_known()
+
+        def note_failure(error: Exception) -> None:
+            self._trouble = str(error)
+            if isinstance(error, InvalidArgumentError) and not self._known.is_set():  # the gateway is too old
+                self._refuse(error)
+                on_known()
+
+        events = ProofEvents(accept, note_failure, changes._stop)
+        prover = AsyncProver(self._calls, self._prefix, self._bound_ms, progress.position(), self._writing, events)
+        try:
+            changes._on_drained = lambda: prover.note_applied(progress.position())
+            await self._follow_changes(changes)
+        finally:
+            await prover.stop()
+
+
+def _checked_bound_ms(given: Duration | None) -> int:
+    bound_ms = arguments.limit_ms("max_staleness_ms", given, "for no bound", arguments.UINT32_MAX)
+    if 0 < bound_ms < STALENESS_MS_MIN:
+        raise InvalidArgumentError(
+            f"max_staleness_ms is {bound_ms}; it must be {STALENESS_MS_MIN} or more. For fresher rows, use get"
+        )
+    return bound_ms

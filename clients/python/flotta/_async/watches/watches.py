@@ -14,6 +14,7 @@ import logging
 import math
 import os
 import time
+from collections.abc import Callable
 from typing import Any, Generic, Self, cast
 
 from flotta_cluster.hashing import has_tags, table_of
@@ -74,6 +75,7 @@ class AsyncWatch(Generic[V]):
         self._closed = Event()
         self._is_awaited = False  # whether a caller is waiting for the next change
         self._process = os.getpid()
+        self._on_drained: Callable[[], None] | None = None  # the caller has handled all changes that came
 
     async def __aenter__(self) -> Self:
         if self._gateways is not None:
@@ -138,6 +140,8 @@ class AsyncWatch(Generic[V]):
         self._is_awaited = True
         change = None
         while not self._is_over() and (change := await self._next_received()) is None and time.monotonic() < until_s:
+            if self._on_drained is not None:
+                self._on_drained()
             await self._receive(until_s)
         self._is_awaited = False
         if change is None:

@@ -28,7 +28,7 @@ _Shard = tuple[int, int]
 _NOT_WRITTEN = (-1, b"")
 
 
-class _Place(NamedTuple):
+class Place(NamedTuple):
     """A watch's position: the cluster, the table, and the revision of each shard."""
 
     cluster_id: str
@@ -42,8 +42,8 @@ class _Batch(NamedTuple):
     source: object  # identifies the message
     first: int  # how many changes were given before
     changes: list[Change]
-    before: _Place  # moves on as the changes are given, one change behind
-    after: _Place
+    before: Place  # moves on as the changes are given, one change behind
+    after: Place
     pieces: dict[_Shard, list[pb.Change]]  # of changes whose last piece has not come yet
     has_rows: bool = False  # whether any present rows came so far
     must_clear: bool = False
@@ -63,7 +63,7 @@ class WatchProgress:
         self.prefix = prefix
         self._present = present
         start = pb.Position() if after is None else _position_in(after)
-        place = _Place(start.cluster_id, start.table_id, {_shard_of(shard): shard.revision for shard in start.shards})
+        place = Place(start.cluster_id, start.table_id, {_shard_of(shard): shard.revision for shard in start.shards})
         self._batch = _Batch(None, 0, [], place, place, {})
         self._written: dict[_Shard, tuple[int, bytes]] = {}  # the parts of the last token, each with its revision
 
@@ -92,9 +92,9 @@ class WatchProgress:
         origin = pb.Position(cluster_id=cluster_id, table_id=table_id).SerializeToString()
         return origin + b"".join([known[shard][1] for shard in revisions])  # protobuf merges the parts
 
-    def position(self) -> tuple[str, dict[_Shard, int]]:
-        """The table's id, and the revision of each shard. Call this when all changes that came were given out."""
-        return self._batch.after.table_id, self._batch.after.revisions.copy()
+    def position(self) -> Place:
+        """Call this when all changes that came were given out."""
+        return self._batch.after._replace(revisions=self._batch.after.revisions.copy())
 
     def request(self) -> pb.WatchRequest:
         """The request for everything that is still to be delivered. Call this when all changes received so far have
@@ -138,7 +138,7 @@ class WatchProgress:
         has_rows = last.has_rows or (bool(changes) and not self.is_whole)
         before = last.after._replace(revisions=last.after.revisions.copy())
         self._batch = _Batch(
-            source, self.given, changes, before, _Place(cluster_id, table_id, revisions), pieces, has_rows
+            source, self.given, changes, before, Place(cluster_id, table_id, revisions), pieces, has_rows
         )
 
     def next(self) -> Change | None:

@@ -11,7 +11,8 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.request_checks import check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_cluster.tables.namespaces import any_table_name_fault
-from flotta_proto.flotta.watch_pb2 import WatchRequest
+from flotta_proto.flotta.watch_pb2 import ProveRequest, ProveResponse, WatchRequest
+from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.face_context import FaceContext
@@ -35,9 +36,7 @@ class WatchesService:
         self._gateway = gateway
 
     async def Watch(self, request: WatchRequest, context: Any) -> None:
-        if fault := any_table_name_fault(request.table or DEFAULT_TABLE):
-            raise InvalidArgument(f"table {fault}")
-        check_size("prefix", len(request.prefix), KEY_BYTES_MAX)
+        _check_keys(request)
         if request.present and request.HasField("after"):
             raise InvalidArgument("present and after are mutually exclusive")
         try:
@@ -46,9 +45,26 @@ class WatchesService:
             kind = _ERRORS.get(failed.failure.code, errors.Unavailable)
             raise kind(failed.failure.message) from failed
 
+    async def Prove(self, request: ProveRequest, context: Any) -> ProveResponse:
+        _check_keys(request)
+        try:
+            shards = await self._gateway.watches.prove(request, self._gateway.deadline_ms(context))
+        except (errors.ServiceError, RequestFailed) as error:
+            return ProveResponse(status=self._gateway.refusal(error, context, request.table or DEFAULT_TABLE))
+        return ProveResponse(status=Status(code=Status.OK), shards=shards)
+
+
+def _check_keys(request: WatchRequest | ProveRequest) -> None:
+    if fault := any_table_name_fault(request.table or DEFAULT_TABLE):
+        raise InvalidArgument(f"table {fault}")
+    check_size("prefix", len(request.prefix), KEY_BYTES_MAX)
+
 
 def add_to_server(service: WatchesService, server: Any) -> None:
     handler = grpc.unary_stream_rpc_method_handler(
         service.Watch, request_deserializer=WatchRequest.FromString, response_serializer=bytes
     )
-    server.add_registered_method_handlers(SERVICE, {"Watch": handler})
+    prove = grpc.unary_unary_rpc_method_handler(
+        service.Prove, request_deserializer=ProveRequest.FromString, response_serializer=ProveResponse.SerializeToString
+    )
+    server.add_registered_method_handlers(SERVICE, {"Watch": handler, "Prove": prove})
