@@ -31,9 +31,9 @@ def address(page, name, **more):
     return str(httpx.URL(page, params={"table": TABLE, "name": name, **more}))
 
 
-def listed_ids(web, name, state):
+def listed_ids(web, name, state, **only):
     job_ids = []
-    following = address("queues", name, state=state)
+    following = address("queues", name, state=state, **only)
     while following:
         page = web.get(following)
         assert page.status_code == 200, page.text
@@ -115,6 +115,9 @@ def test_groups_agree_with_the_sdk_and_keep_their_order(client, signed_in):
         assert (counts(queue), queue.stats().blocked) == ([3, 1, 1, 1], 512)
         for state in (*STATES, "blocked"):
             assert listed_ids(signed_in, "groups", state) == [job.id for job in queue.peek(600, state=state)], state
+            for group in ("failed", "long", "later"):
+                in_group = [job.id for job in queue.peek(600, state=state, group=group)]
+                assert listed_ids(signed_in, "groups", state, group=group) == in_group, (state, group)
         assert "&lt;b&gt;single" in signed_in.get(address("queues", "groups")).text
         signed_in.post(address("redrive-jobs", "groups"))
         in_order = [job.id for job in [*queue.peek(), *queue.peek(600, state="blocked")] if job.group == "failed"]
@@ -143,6 +146,20 @@ def test_each_dead_job_can_be_redriven_and_no_other(client, signed_in):
     for job in [*queue.dead(), *queue.peek(state="running")]:
         assert signed_in.post(address("redrive-job", "single", job=job.id)).status_code == 303
     assert counts(queue) == [6, 2, 1, 0]
+
+
+def test_one_group_is_purged(client, signed_in):
+    queue = client.queue("erased", table=TABLE)
+    queue.put_many([b""] * 3, group="ann & co")
+    queue.put(b"", group="bob")
+    page = signed_in.get(address("queues", "erased", group="ann & co")).text
+    confirmation = signed_in.get(html.unescape(re.findall(r'href="([^"]*)">Purge group', page)[0])).text
+    assert "all jobs of group ann &amp; co" in confirmation
+    for page, group in (("purge-jobs", ""), ("purge-dead-jobs", "bob")):
+        assert signed_in.post(address(page, "erased", group=group), data={"typed": "erased"}).status_code == 400
+    action = html.unescape(re.findall(r'action="(purge-jobs[^"]*)"', confirmation)[0])
+    assert "3 jobs deleted." in signed_in.post(action, data={"typed": "erased"}, follow_redirects=True).text
+    assert [job.group for job in queue.peek()] == ["bob"]
 
 
 def test_purge_needs_the_name_and_frees_dedup_keys(client, signed_in):

@@ -277,3 +277,67 @@ def test_bad_input_stores_nothing(client, queue, options, message):
     with pytest.raises(InvalidArgumentError, match=message):
         client.transact(lambda t: t.enqueue(queue, 1, **options))
     assert rows(client, queue) == before
+
+
+def with_states(jobs):
+    return [(job.value, job.state) for job in jobs]
+
+
+def test_group_is_listed_and_purged_in_every_state(queue, consumer):
+    queue.put_many([1, 2, 3], group="ann")
+    queue.put_many([7, 8], group="anna")
+    queue.put(4, group="ann", dedup="once")
+    assert with_states(queue.peek(group="ann")) == [(1, "ready"), (2, "blocked"), (3, "blocked"), (4, "blocked")]
+    consumer.bury(poll(consumer))
+    queue.put(9)
+    running = {job.value: job for job in poll(consumer)}
+    listed = [(2, "running"), (3, "blocked"), (4, "blocked"), (1, "dead")]
+    assert with_states(queue.peek(group="ann")) == with_states(queue.scan(group="ann")) == listed
+    assert with_states(queue.peek(2, group="ann")) == listed[:2]
+    for state in ("ready", "delayed", "blocked", "running", "dead"):
+        assert with_states(queue.scan(group="ann", state=state)) == [job for job in listed if job[1] == state]
+
+    assert queue.purge(group="ann") == 3
+    assert with_states(queue.peek(group="ann")) == [(2, "running")]
+    running[2].retry(delay_ms=HOUR_MS)
+    assert with_states(queue.peek(group="ann")) == [(2, "delayed")]
+    assert (queue.purge(group="ann"), queue.peek(group="ann"), queue.purge(group="ann")) == (1, [], 0)
+    assert queue.put(5, group="ann", dedup="once") is not None
+    assert values(poll(consumer)) == [5]
+
+    assert with_states(queue.peek(group="anna")) == [(8, "running"), (7, "dead")]
+    assert (queue.purge(group="anna", dead=False), queue.purge(group="anna", dead=True)) == (0, 1)
+
+
+async def test_long_group_is_listed_and_purged_in_steps(address):
+    async with AsyncClient(address, timeout_ms=WAIT_MS) as client:
+        queue = client.queue(next(NAMES), int)
+        await queue.put_many(range(1_100), group="long")
+        await queue.put(-1, group="other")
+        assert [job.value async for job in queue.scan(group="long")] == list(range(1_100))
+        assert values(await queue.peek(600, group="long")) == list(range(600))
+        assert await queue.purge(group="long") == 1_100
+        assert values(await queue.peek()) == [-1]
+
+
+def test_purge_finds_a_job_that_is_promoted_meanwhile(queue, consumer):
+    queue.put_many([1, 2], group="ann")
+    commit_step = queue._commit_step
+
+    def promote_first(*arguments):
+        queue._commit_step = commit_step
+        (job,) = poll(consumer)
+        job.retry(delay_ms=HOUR_MS)
+        return commit_step(*arguments)
+
+    queue._commit_step = promote_first
+    assert (queue.purge(group="ann"), queue.peek(group="ann")) == (2, [])
+
+
+@pytest.mark.parametrize("group", [None, "", 0, "x" * 256])
+def test_invalid_group_selects_nothing(queue, group):
+    queue.put(1)
+    for call in (queue.peek, queue.scan, queue.purge):
+        with pytest.raises(InvalidArgumentError, match="group is"):
+            call(group=group)
+    assert values(queue.peek()) == [1]

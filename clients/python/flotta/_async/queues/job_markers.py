@@ -33,6 +33,13 @@ class JobMarker(NamedTuple):
     state: JobState
 
 
+class MarkerPage(NamedTuple):
+    """Markers whose jobs have the same state."""
+
+    state: JobState
+    rows: list[Entry]
+
+
 def due_ms_of(keys: QueueKeys, row: Entry) -> int:
     return job_due_ms(keys, row.key, row.value, row.update_time_ms)
 
@@ -141,7 +148,25 @@ class AsyncJobMarkers:
         async for rows in self._pages(self._keys.held()):
             yield [marker.row for marker in await self._held_states(rows) if marker.state == state]
 
-    async def queued(self) -> AsyncIterator[list[Entry]]:
+    async def listed(self, state: JobState | None) -> AsyncIterator[MarkerPage]:
+        """The markers that `scan` lists. None: the ready ones."""
+        state = state or "ready"
+        async for rows in self.in_state(state):
+            yield MarkerPage(state, rows)
+
+    async def first_pages(self, state: JobState | None, limit: int) -> AsyncIterator[MarkerPage]:
+        """The markers that `peek` lists. None: the ready ones."""
+        state = state or "ready"
+        rows = await self.first(state, limit)
+        for at in range(0, len(rows), JOBS_PER_COMMIT):
+            yield MarkerPage(state, rows[at : at + JOBS_PER_COMMIT])
+
+    async def removable(self, *, dead: bool | None) -> AsyncIterator[list[Entry]]:
+        """The markers that `purge` deletes."""
+        async for rows in self.in_state("dead") if dead else self._queued():
+            yield rows
+
+    async def _queued(self) -> AsyncIterator[list[Entry]]:
         """The markers of all ready, delayed and blocked jobs."""
         keys = self._keys
         async for rows in self._pages(keys.blocked()):

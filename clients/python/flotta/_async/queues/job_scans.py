@@ -10,16 +10,16 @@ from flotta.models import JobInfo, V
 
 
 class AsyncJobScan(LazyResult, Generic[V]):
-    """The jobs of one state, returned by `AsyncQueue.scan`. Each iteration restarts the scan. As with `AsyncScan`,
-    testing it with `if` raises TypeError."""
+    """The jobs of one state or group, returned by `AsyncQueue.scan`. Each iteration restarts the scan. As with
+    `AsyncScan`, testing it with `if` raises TypeError."""
 
-    def __init__(self, read_pages: Callable[[], AsyncIterator[list[JobInfo[V]]]], queue: str, state: str) -> None:
+    def __init__(self, read_pages: Callable[[], AsyncIterator[list[JobInfo[V]]]], queue: str, subject: str) -> None:
         self._read_pages = read_pages
         self._queue = queue
-        self._state = state
+        self._subject = subject
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} of the {self._state} jobs of queue {self._queue!r}>"
+        return f"<{type(self).__name__} of the {self._subject} jobs of queue {self._queue!r}>"
 
     async def __aiter__(self) -> AsyncIterator[JobInfo[V]]:
         async for jobs in self._read_pages():

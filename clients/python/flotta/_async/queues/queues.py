@@ -28,18 +28,19 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.commits.shared_commits import commit_with_others
 from flotta._async.observed_methods import observed, on_queue, one_row
 from flotta._async.queues.consumers import AsyncConsumer
+from flotta._async.queues.group_markers import AsyncGroupMarkers
 from flotta._async.queues.group_positions import read_position
-from flotta._async.queues.job_markers import AsyncJobMarkers, due_ms_of
+from flotta._async.queues.job_markers import AsyncJobMarkers, MarkerPage, due_ms_of
 from flotta._async.queues.job_scans import AsyncJobScan
 from flotta._async.queues.jobs import AsyncJob
-from flotta._async.queues.queue_calls import JOBS_PER_COMMIT, commit_new_rows, commit_unchanged, in_commits, read_rows
+from flotta._async.queues.queue_calls import commit_new_rows, commit_unchanged, in_commits, read_rows
 from flotta._async.queues.queue_limits import change_limits
 from flotta._async.queues.queue_stats import read_queue_stats
 from flotta._async.queues.schedules import declare_schedule, list_schedules, remove_schedule, replace_schedules
 from flotta._core import arguments
 from flotta._core.error_fields import in_steps
 from flotta._core.queues.handlers import handler_decorator
-from flotta._core.queues.queue_spec import QueueSpec, checked_group
+from flotta._core.queues.queue_spec import QueueSpec, checked_group, selected_group
 from flotta._core.queues.schedule_spec import (
     checked_set,
     new_declaration,
@@ -283,45 +284,57 @@ class AsyncQueue(Generic[V]):
 
     @observed("queue.peek", on_queue, rows=len)
     async def peek(
-        self, limit: int | None = _PEEKED_JOBS, *, state: JobState = "ready", timeout_ms: Duration | None = None
+        self,
+        limit: int | None = _PEEKED_JOBS,
+        *,
+        state: JobState = OMITTED,
+        group: str = OMITTED,
+        timeout_ms: Duration | None = None,
     ) -> list[JobInfo[V]]:
-        """List the first jobs that are `ready`, `delayed`, `blocked`, `running` or `dead`, without taking them. Ready
-        jobs come in the order in which consumers get them, and blocked ones group by group. `limit` is 1 to 100,000;
-        `scan` lists any number. `timeout_ms` applies to each step of 500 jobs."""
-        _check_state(state)
-        limit = arguments.within("limit", _PEEKED_JOBS if limit is None else limit, 1, PEEK_JOBS_MAX)
-        jobs: list[JobInfo[V]] = []
-        with suppress(NoTableError):
-            rows = await self._markers(timeout_ms).first(state, limit)
-            for at in range(0, len(rows), JOBS_PER_COMMIT):
-                jobs += await self._describe(rows[at : at + JOBS_PER_COMMIT], state, self._calls.attempts(timeout_ms))
-        return jobs
+        """List the first jobs that are `ready` (the default), `delayed`, `blocked`, `running` or `dead`, without taking
+        them. Ready jobs come in the order in which consumers get them, and blocked ones group by group. `limit` is 1 to
+        100,000; `scan` lists any number. `timeout_ms` applies to each step of 500 jobs.
 
-    def scan(self, *, state: JobState = "ready", timeout_ms: Duration | None = None) -> AsyncJobScan[V]:
-        """Iterate over all jobs that are `ready`, `delayed`, `blocked`, `running` or `dead`, in no particular order and
-        without taking them. You may cancel jobs meanwhile. `timeout_ms` applies to each step of 500 jobs.
+        With `group`, it lists only that group, by default in all states: in the order of its jobs, the dead ones last.
+        """
+        wanted = _checked_state(state)
+        limit = arguments.within("limit", _PEEKED_JOBS if limit is None else limit, 1, PEEK_JOBS_MAX)
+        markers = self._markers(timeout_ms, selected_group(group))
+        jobs: dict[str, JobInfo[V]] = {}
+        with suppress(NoTableError):
+            async for page in markers.first_pages(wanted, limit):
+                described = await self._describe(page.rows, page.state, self._calls.attempts(timeout_ms))
+                jobs.update((job.id, job) for job in described)
+        return list(jobs.values())
+
+    def scan(
+        self, *, state: JobState = OMITTED, group: str = OMITTED, timeout_ms: Duration | None = None
+    ) -> AsyncJobScan[V]:
+        """Iterate over all jobs that `peek` would list, in no particular order and without taking them. You may cancel
+        jobs meanwhile. `timeout_ms` applies to each step of 500 jobs.
 
         A job that has this state throughout is never missed. While consumers run or groups move, it may appear twice.
         """
-        _check_state(state)
+        wanted = _checked_state(state)
+        name = selected_group(group)
         if timeout_ms is not None:
             arguments.timeout_ms(timeout_ms)
 
         async def read_pages() -> AsyncIterator[list[JobInfo[V]]]:
-            pages = self._markers(timeout_ms).in_state(state)
-            while (jobs := await self._next_jobs(pages, state, timeout_ms)) is not None:
+            pages = self._markers(timeout_ms, name).listed(wanted)
+            while (jobs := await self._next_jobs(pages, timeout_ms)) is not None:
                 yield jobs
 
-        return AsyncJobScan(read_pages, self.name, state)
+        return AsyncJobScan(read_pages, self.name, f"group {name!r}" if name else wanted or "ready")
 
     @observed("queue.scan", on_queue, rows=lambda jobs: len(jobs or ()))
     async def _next_jobs(
-        self, pages: AsyncIterator[list[Entry]], state: JobState, timeout_ms: Duration | None
+        self, pages: AsyncIterator[MarkerPage], timeout_ms: Duration | None
     ) -> list[JobInfo[V]] | None:
         """None after the last page."""
         with suppress(NoTableError):
-            async for rows in pages:
-                return await self._describe(rows, state, self._calls.attempts(timeout_ms))
+            async for page in pages:
+                return await self._describe(page.rows, page.state, self._calls.attempts(timeout_ms))
         return None
 
     async def dead(self, limit: int | None = _DEAD_JOBS, *, timeout_ms: Duration | None = None) -> list[JobInfo[V]]:
@@ -353,11 +366,15 @@ class AsyncQueue(Generic[V]):
         return await self._change_one(_checked(job_id), ("ready", "dead"), build, timeout_ms)
 
     @observed("queue.purge", on_queue, rows=int)
-    async def purge(self, *, dead: bool = False, timeout_ms: Duration | None = None) -> int:
+    async def purge(self, *, dead: bool = OMITTED, group: str = OMITTED, timeout_ms: Duration | None = None) -> int:
         """Cancel all ready, delayed and blocked jobs or, with `dead`, all dead ones. Returns how many. `timeout_ms`
-        applies to each step of 500 jobs."""
-        markers = self._markers(timeout_ms)
-        pages = markers.in_state("dead") if arguments.flag("dead", dead) else markers.queued()
+        applies to each step of 500 jobs.
+
+        With `group`, it cancels only that group's jobs, including the dead ones unless you pass `dead`. A running job
+        always stays.
+        """
+        is_dead = None if dead is OMITTED else arguments.flag("dead", dead)
+        pages = self._markers(timeout_ms, selected_group(group)).removable(dead=is_dead)
         return await self._change_all(pages, partial(self._cancel_txn, timeout_ms), timeout_ms)
 
     @overload
@@ -436,7 +453,9 @@ class AsyncQueue(Generic[V]):
         """Remove a schedule. The jobs that it has added stay. Returns False if there is none of that name."""
         return await remove_schedule(self._calls, self._spec, schedule_key(self._spec, name), timeout_ms)
 
-    def _markers(self, timeout_ms: Duration | None) -> AsyncJobMarkers:
+    def _markers(self, timeout_ms: Duration | None, group: str = "") -> AsyncJobMarkers:
+        if group:
+            return AsyncGroupMarkers(self._calls, self.name, timeout_ms, group)
         return AsyncJobMarkers(self._calls, self.name, timeout_ms)
 
     def _enqueue_txn(
@@ -562,9 +581,12 @@ class AsyncQueue(Generic[V]):
         return count
 
 
-def _check_state(state: JobState) -> None:
+def _checked_state(state: JobState) -> JobState | None:
+    if state is OMITTED:
+        return None
     if state not in _STATES:
         raise InvalidArgumentError(f"state is {state!r:.80}; it must be one of {', '.join(_STATES)}")
+    return state
 
 
 def _checked(job_id: object) -> str:

@@ -11,6 +11,7 @@ from flotta_cluster import queue_rows as layout
 from flotta_cluster.backoff import backoff
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.queues.queue_txns import enqueue_txn
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.txn_pb2 import Txn
 
@@ -32,6 +33,15 @@ def checked_group(group: str, priority: object) -> str:
         )
     if name and priority:
         raise InvalidArgumentError("priority cannot be used with group, because the jobs of a group run in order")
+    return name
+
+
+def selected_group(group: str) -> str:
+    """The group that a call is limited to; empty if the argument was omitted."""
+    if group is OMITTED:
+        return ""
+    if not (name := checked_group(group, 0)):
+        raise InvalidArgumentError(f"group is {group!r}. Check the variable; omit the argument for all jobs")
     return name
 
 

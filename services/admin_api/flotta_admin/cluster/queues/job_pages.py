@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from flotta._async.queues.group_markers import AsyncGroupMarkers
 from flotta._async.queues.job_markers import AsyncJobMarkers
 from flotta._async.queues.queue_calls import read_rows
+from flotta._core.queues.queue_spec import selected_group
 from flotta.models import Entry, JobState
 from flotta_cluster.queue_rows import job_id_of
 
@@ -23,10 +25,15 @@ class JobPage(NamedTuple):
     is_partial: bool  # the search stopped early, so jobs may be missing
 
 
-async def read_job_page(queue: OpenQueue, state: JobState, after: bytes, limit: int) -> JobPage:
+async def read_job_page(queue: OpenQueue, state: JobState, after: bytes, limit: int, group: str = "") -> JobPage:
+    """`group`: only its jobs; empty: all."""
     keys = queue.keys
     with queue.sdk_calls() as calls:
-        search = AsyncJobMarkers(calls, queue.name, None, now_ms=queue.now_ms, after=after, searched_max=SEARCHED_MAX)
+        paging: dict[str, Any] = {"now_ms": queue.now_ms, "after": after, "searched_max": SEARCHED_MAX}
+        if group:
+            search: AsyncJobMarkers = AsyncGroupMarkers(calls, queue.name, None, selected_group(group), **paging)
+        else:
+            search = AsyncJobMarkers(calls, queue.name, None, **paging)
         rows = await search.first(state, limit + 1)
         markers = {job_id: row for row in rows[:limit] if (job_id := job_id_of(row.key))}
         places = await read_rows(calls, map(keys.place, markers), calls.attempts(None))

@@ -37,6 +37,7 @@ class _Action(NamedTuple):
     effect: str
     loses_jobs: bool
     run: BulkChange
+    group: str = ""  # that it is limited to
 
 
 _ACTIONS: Final = (
@@ -71,6 +72,21 @@ _ACTIONS: Final = (
         run=lambda queue: queue.purge(),
     ),
 )
+
+
+def _for_group(action: _Action, group: str | None) -> _Action:
+    """The action itself without a group. Only a purge of all its jobs can be limited to one."""
+    if group is None:
+        return action
+    if action.page != "purge-jobs":
+        raise InvalidArgument(f"{action.page} takes no group")
+    if not group:
+        raise InvalidArgument("group must not be empty")
+    return action._replace(
+        effect="They are deleted permanently, also the dead ones. A running job stays.",
+        run=lambda queue: queue.purge(group=group),
+        group=group,
+    )
 
 
 async def why_read_only(parts: ConsoleContext, table: str) -> str:
@@ -112,51 +128,64 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         return visit.redirect(link("queues", table=table, name=name, state="dead"), notice)
 
 
-def _add_bulk_routes(routes: APIRouter, parts: ConsoleContext, action: _Action) -> None:
+def _add_bulk_routes(routes: APIRouter, parts: ConsoleContext, on_all_jobs: _Action) -> None:
     clock = parts.context.clock
-    kind = action.kind
 
-    def confirm(visit: Visit, table: str, name: str, scope: str, problem: str = "", status: int = 200) -> Response:
+    def confirm(
+        action: _Action, visit: Visit, table: str, name: str, scope: str, problem: str = "", status: int = 200
+    ) -> Response:
+        only = {"group": action.group} if action.group else {}
+        jobs = "jobs of the group" if action.group else f"{action.kind} jobs"
         return visit.show(
             "confirm.html",
             status,
-            title=f"{action.verb} all {kind} jobs?",
+            title=f"{action.verb} all {jobs}?",
             effects=[scope, action.effect],
-            button=f"{action.verb} {kind} jobs",
-            action=link(action.page, table=table, name=name),
-            back=link("queues", table=table, name=name, state=action.states[0]),
+            button=f"{action.verb} {jobs}",
+            action=link(action.page, table=table, name=name, **only),
+            back=link("queues", table=table, name=name, state=action.states[0], **only),
             fields={},
             name=name if action.loses_jobs else "",
             problem=problem,
         )
 
-    @routes.get(f"/{action.page}")
-    async def ask(visit: SignedIn, table: str, name: str) -> Response:
+    @routes.get(f"/{on_all_jobs.page}")
+    async def ask(visit: SignedIn, table: str, name: str, group: str | None = None) -> Response:
+        action = _for_group(on_all_jobs, group)
         check_queue_name(name)
         listed = await parts.context.keys.queues(visit.viewer.token, table, name, count_max=COUNT_MAX)
         if denial := await parts.write_denial(visit.viewer, table):
             raise denial
         await _check_writable(parts, table)
+        if action.group:
+            return confirm(action, visit, table, name, _describe_scope(action, table, name))
         counts = listed.queues[0] if listed.queues else QueueCounts()
         number = sum(getattr(counts, state) for state in action.states)
         at_least = "at least " if counts.partial else ""
-        scope = f"Queue {name} in table {table} has {at_least}{_jobs(number, kind)} now. Later ones are included too."
-        return confirm(visit, table, name, scope)
+        jobs = at_least + _jobs(number, action.kind)
+        scope = f"Queue {name} in table {table} has {jobs} now. Later ones are included too."
+        return confirm(action, visit, table, name, scope)
 
-    @routes.post(f"/{action.page}")
-    async def change(visit: SignedIn, table: str, name: str) -> Response:
+    @routes.post(f"/{on_all_jobs.page}")
+    async def change(visit: SignedIn, table: str, name: str, group: str | None = None) -> Response:
+        action = _for_group(on_all_jobs, group)
         form = await form_of(visit.request)
         queue = await _open_for_change(parts, visit, table, name)
-        scope = f"This applies to all {kind} jobs that queue {name} in table {table} still has."
+        scope = _describe_scope(action, table, name)
         if action.loses_jobs and not same_text(form.get("typed", ""), name):
-            return confirm(visit, table, name, scope, "The name does not match. Nothing was changed.", 400)
+            return confirm(action, visit, table, name, scope, "The name does not match. Nothing was changed.", 400)
         deadline_ms = clock.monotonic_ms() + CHANGE_MS
         result = await change_jobs(queue, action.run, lambda: clock.monotonic_ms() >= deadline_ms)
         if result.is_finished:
             notice = f"{_jobs(result.changed)} {action.past_tense}."
             return visit.redirect(link("queues", table=table, name=name, state=action.states[0]), notice)
         status = 200 if result.error is None else result.error.http_status
-        return confirm(visit, table, name, scope, _describe_unfinished(action, result), status)
+        return confirm(action, visit, table, name, scope, _describe_unfinished(action, result), status)
+
+
+def _describe_scope(action: _Action, table: str, name: str) -> str:
+    jobs = f"jobs of group {action.group}" if action.group else f"{action.kind} jobs"
+    return f"This applies to all {jobs} that queue {name} in table {table} still has."
 
 
 async def _open_for_change(parts: ConsoleContext, visit: Visit, table: str, name: str) -> OpenQueue:

@@ -87,6 +87,7 @@ class _Jobs:
     """
 
     state: JobState
+    group: str  # only its jobs are listed; empty: all
     jobs: list[ShownJob] = field(default_factory=list)
     is_partial: bool = False
     read_only: str = ""
@@ -104,6 +105,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         table: str = "",
         name: str = "",
         state: JobState = "ready",
+        group: str = "",
         having: Having = "",
         page: str = "",
         after: str = "",
@@ -111,7 +113,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         """With a table and a name, the page lists that queue's jobs in one state."""
         is_one_queue = bool(table and name)
         listing = _Listing(table, name, "" if is_one_queue else having)
-        shown = _Jobs(state)
+        shown = _Jobs(state, group)
         try:
             if is_one_queue:
                 await _list_jobs(parts, task_names, visit, listing, shown, page)
@@ -175,14 +177,15 @@ async def _list_jobs(
         shown.schedules = await read_schedules(queue, SCHEDULES)
     if any(counts.consumers or counts.partial for _, counts in listing.queues):
         shown.workers = await read_consumers(queue, WORKERS)
-    job_page = await read_job_page(queue, shown.state, after, JOBS)
+    job_page = await read_job_page(queue, shown.state, after, JOBS, shown.group)
     names = await task_names.read(queue, list(job_page.markers))
     shown.jobs = [
         _describe_job(queue, row, shown.state, names.get(job_id), job_page.groups.get(job_id, ""))
         for job_id, row in job_page.markers.items()
     ]
     shown.is_partial = job_page.is_partial
-    first_page = link("queues", table=listing.table, name=listing.name, state=shown.state)
+    only = {"group": shown.group} if shown.group else {}
+    first_page = link("queues", table=listing.table, name=listing.name, state=shown.state, **only)
     listing.pages = page_links(first_page, visit.request.query_params, job_page.next_position)
 
 

@@ -7,11 +7,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated, Any, Final, cast
+from typing import Annotated, Any, Final
 
 import typer
 from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE
 from flotta_cluster.queues.limits import describe_limits
+from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.text_format import count, duration
 from typer import Argument, Option
 
@@ -64,6 +65,7 @@ group = typer.Typer(
 Name = Annotated[str, Argument(metavar="QUEUE", help="Queue name.")]
 Limit = Annotated[int, Option("--limit", min=1, metavar="N", help="Show at most this many jobs, up to 100000.")]
 All = Annotated[bool, Option("--all", help="Show all jobs, in no particular order. Ignores --limit.")]
+OnlyGroup = Annotated[str | None, Option("--group", metavar="NAME", help="Only the jobs of this group.")]
 BODY_BYTES_SHOWN: Final = 200
 JOBS_HINT: Final = "`flotta queue peek QUEUE --state STATE` lists the jobs"
 LIMITS_HINT: Final = "`flotta queue stats QUEUE` shows the limits"
@@ -152,8 +154,10 @@ def put(
 def peek(
     name: Name,
     state: Annotated[
-        str, Option("--state", metavar="STATE", help="ready, delayed, blocked (by its group), running or dead.")
-    ] = "ready",
+        str | None,
+        Option("--state", metavar="STATE", help="ready (default), delayed, blocked (by its group), running or dead."),
+    ] = None,
+    job_group: OnlyGroup = None,
     limit: Limit = 10,
     all_: All = False,
     table: OwnTable = None,
@@ -164,17 +168,23 @@ def peek(
     """Show the first jobs without taking them.
 
     Prints a line for each job: its id, attempts, the start of its body, and its last error, separated by tabs. --json
-    prints whole bodies, and groups. Ready jobs come in the order in which consumers get them.
+    prints whole bodies, and groups. Ready jobs come in the order in which consumers get them. --group shows
+    jobs of all states, unless you give one.
 
     Examples:
         flotta queue peek mail --state delayed
+        flotta queue peek mail --group ann --json
     """
     with _connect(gateway, timeout) as client:
         queue = queue_in_own_table(client, name, table)
-        job_state = cast("Any", state)
-        jobs = queue.scan(state=job_state) if all_ else queue.peek(limit, state=job_state)
+        only: dict[str, Any] = {"state": _or_omitted(state), "group": _or_omitted(job_group)}
+        jobs = queue.scan(**only) if all_ else queue.peek(limit, **only)
         for job in jobs:
             _print_job(job, json_=json_)
+
+
+def _or_omitted(text: str | None) -> Any:
+    return OMITTED if text is None else text
 
 
 def _print_job(job: JobInfo[bytes], *, json_: bool) -> None:
@@ -204,7 +214,7 @@ def dead(
     Examples:
         flotta queue dead mail --json
     """
-    peek(name, "dead", limit, all_, table, gateway, timeout, json_)
+    peek(name, "dead", None, limit, all_, table, gateway, timeout, json_)
 
 
 @group.command()
@@ -253,6 +263,7 @@ def cancel(
 def purge(
     name: Name,
     dead: Annotated[bool, Option("--dead", help="Delete the dead jobs instead.")] = False,
+    job_group: OnlyGroup = None,
     yes: Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
     table: DefaultTable = None,
     gateway: Gateway = None,
@@ -261,8 +272,11 @@ def purge(
 ) -> None:
     """Delete all ready, delayed and blocked jobs.
 
+    With --group, it deletes all jobs of that group, also the dead ones. A running job always stays.
+
     Examples:
         flotta queue purge mail --dead
+        flotta queue purge mail --group ann
     """
     with _connect(gateway, timeout, in_parts=True) as client:
         queue = queue_in_default_table(client, name, table)
@@ -272,8 +286,11 @@ def purge(
                     "cannot confirm without a terminal, so nothing was done", Exit.USAGE, "add --yes to skip the prompt"
                 )
             which = "dead" if dead else "ready, delayed and blocked"
-            typer.confirm(f"Permanently delete all {which} jobs of {printable(name)}?", abort=True, err=True)
-        deleted = queue.purge(dead=dead)
+            jobs = f"{which} jobs"
+            if job_group is not None:
+                jobs = f"{'dead jobs' if dead else 'jobs'} of group {printable(job_group)}"
+            typer.confirm(f"Permanently delete all {jobs} of {printable(name)}?", abort=True, err=True)
+        deleted = queue.purge(dead=dead or OMITTED, group=_or_omitted(job_group))
     print(json.dumps({"deleted": deleted}) if json_ else f"deleted {count(deleted, 'job')}")
 
 
