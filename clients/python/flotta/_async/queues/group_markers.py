@@ -64,7 +64,7 @@ class AsyncGroupMarkers(AsyncJobMarkers):
                 yield rows
 
     async def _unfinished(self, limit: int) -> AsyncIterator[MarkerPage]:
-        """`limit`: the most blocked markers to read; 0: all. Only the first of them can have another state."""
+        """The owner, and at most `limit` blocked markers; 0: all. Only the first of those can have another state."""
         owner_ids = set()
         if owner := await self._owner():
             owner_ids.add(job_id_of(owner.rows[0].key))

@@ -46,7 +46,7 @@ class LiveRows(Mapping[Key, V]):
     """The rows of a live copy. Each read sees one state, with whole transactions. Keys may be given as str or bytes."""
 
     def __init__(self, form: RowForm[Key], values: Values | None = None, bound_ms: int = 0) -> None:
-        """`bound_ms`: the most staleness that reads accept; 0: any."""
+        """Reads accept a staleness of `bound_ms`; 0: any."""
         self._form = form
         self._values = values  # each read decodes, so that a reader cannot change what others see
         self._bound_ms = bound_ms

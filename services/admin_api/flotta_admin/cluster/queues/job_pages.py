@@ -26,7 +26,7 @@ class JobPage(NamedTuple):
 
 
 async def read_job_page(queue: OpenQueue, state: JobState, after: bytes, limit: int, group: str = "") -> JobPage:
-    """`group`: only its jobs; empty: all."""
+    """Lists only the jobs of `group`, unless that is empty."""
     keys = queue.keys
     with queue.sdk_calls() as calls:
         paging: dict[str, Any] = {"now_ms": queue.now_ms, "after": after, "searched_max": SEARCHED_MAX}
