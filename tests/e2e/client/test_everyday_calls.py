@@ -3,6 +3,8 @@
 import asyncio
 import itertools
 import re
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass, field, replace
@@ -379,6 +381,23 @@ def test_scan_in_a_conditional_commit_is_never_silently_truncated(client, name):
     assert caught.value.effect is Effect.NONE
     whole, first = scans.commit(return_errors=True).results
     assert type(whole) is PayloadTooLargeError and len(first) == 1
+
+
+FORKING_READER = """
+import os, sys, flotta
+
+with flotta.Client(sys.argv[1]) as client, client.live("bounded:", max_staleness_ms=600_000) as copy:
+    client.put("bounded:key", "1")
+    if os.fork() == 0:
+        print(copy["bounded:key"], flush=True)
+        os._exit(0)
+    os.wait()
+"""
+
+
+def test_bounded_live_copy_is_proven_again_in_a_forked_child(address):
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORKING_READER, address]
+    assert subprocess.check_output(command, text=True, timeout=120) == "b'1'\n"
 
 
 def test_a_live_copy_reports_changes_and_waits_for_the_right_shard(client, caplog):

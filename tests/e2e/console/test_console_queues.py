@@ -84,6 +84,10 @@ def test_commands_show_jobs_that_wait_for_their_group(command):
     assert re.search(r"(?is)delayed +blocked .*ordered +1 +0 +1 +0 ", command("stats ordered"))
     blocked = json.loads(command("peek ordered --state blocked --json"))
     assert (blocked["body"], blocked["group"]) == ("second", "ann")
+    command("put ordered third --group bob")
+    assert [line.split()[-1] for line in command("peek ordered --group ann").splitlines()] == ["first", "second"]
+    assert "it is empty" in command("purge ordered --group '' --yes", 2)
+    assert command("purge ordered --group bob --yes") == "deleted 1 job\n"
     assert command("purge ordered --yes") == "deleted 2 jobs\n"
 
 

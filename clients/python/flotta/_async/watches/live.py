@@ -349,7 +349,9 @@ class AsyncLive(LiveRows[Key, V]):
 
         def note_failure(error: Exception) -> None:
             self._trouble = str(error)
-            if isinstance(error, InvalidArgumentError) and not self._known.is_set():  # the gateway is too old
+            if self._known.is_set():
+                on_known()  # a read in a forked child raises, instead of waiting
+            elif isinstance(error, InvalidArgumentError):  # the gateway is too old
                 self._refuse(error)
                 on_known()
 
