@@ -265,6 +265,10 @@ async def _flotta(cluster: MatrixCluster, method: str, kind: list[str], variant:
             return _naming({"table": NAMESPACE_TABLE, "present": True})
         case "Watch":
             return {"table": TABLE, "prefix": ROW, "present": True}
+        case "Prove":
+            origin = {"cluster_id": cluster.state.cluster_id, "table_id": cluster.table_id(TABLE)}
+            newest = await cluster.execute(TABLE, kind="CHANGES")
+            return {"table": TABLE, "after": {**origin, "shards": [{"shard_count": 1, "revision": newest.revision}]}}
         case "Describe":
             return _naming({})
         case "Ask" if variant:
