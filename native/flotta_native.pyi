@@ -272,6 +272,9 @@ class NodeScan:
     def index_id(self) -> int | None:
         """None: the order is that of the keys."""
     @property
+    def has_totals(self) -> bool:
+        """Whether it is a count that also adds up a field, or groups by one."""
+    @property
     def is_plain_page(self) -> bool:
         """Whether it asks for the rows of a single range."""
 
@@ -1183,6 +1186,8 @@ class FastPathRouter:
         router's pages. With `rows_max` 0, it takes none."""
     def set_stalled(self, shard_id: str, is_stalled: bool) -> None:
         """The router declines the pages that need a stalled shard."""
+    def remember_range(self, query: bytes) -> None:
+        """From now on, take the queries that have no range and the conditions of this serialised QueryRequest."""
     def page_bytes(self) -> int:
         """The memory that is reserved for the router's pages."""
     def calls_open(self) -> int: ...

@@ -34,6 +34,7 @@ class Feature(enum.Enum):
     STORED_SIGN_OUTS = 37, "stored sign-outs"  # set_sign_outs
     REVISION_EPOCHS = 37, "revisions that a restore does not reuse"  # of the embedded database
     PRIVATE_MAP = 37, "a shard map that needs a permission"  # stores nothing; 0.10.0 reads it without a token
+    SUMS = 37, "sums and group_by"  # stores nothing; a node of 0.10.0 would only count
     LOGGED_RULES = 37, "read-only tables in the logs of their shards"
     CREATION_TIMES = 37, "the step restore"
     BOUNDED_ADDS = 37, "t.add and bounds on increments"

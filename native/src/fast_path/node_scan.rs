@@ -1,6 +1,7 @@
 //! A `flotta.storage.v1.Operation` that asks a storage node for one chunk of a scan.
 
 use super::refusal::{Checked, Rule, ENCODING};
+use crate::kv::index::totals::TotalledFields;
 use crate::kv::scan::Form;
 use crate::limits::{
     ANY_OF_MAX, INDEXED_BYTES_MAX, KEY_BYTES_MAX, MERGED_SHARDS_MAX, POSITION_BYTES_MAX, SCAN_BYTES_MAX,
@@ -23,6 +24,8 @@ pub struct NodeScan {
     pub end: Vec<u8>,
     pub reverse: bool,
     pub form: Form,
+    /// Only a count of an index has them.
+    pub totals: Option<TotalledFields>,
     pub rows_max: usize,
     pub remembered_rows_max: usize,
     pub bytes_max: usize,
@@ -77,6 +80,8 @@ impl NodeScan {
         let mut keys_only = false;
         let mut count_only = false;
         let mut positions_only = false;
+        let mut sum_field = 0;
+        let mut group_field = 0;
         let mut heads = Vec::new();
         let size = |number| usize::try_from(number).unwrap_or(usize::MAX);
         for field in Fields(range) {
@@ -94,6 +99,8 @@ impl NodeScan {
                 (scan_range::BYTES_MAX, Value::Number(bytes)) => scan.bytes_max = size(bytes),
                 (scan_range::INDEX_ID, Value::Number(id)) => index_id = id,
                 (scan_range::HEADS, Value::Bytes(head)) => heads.push(head),
+                (scan_range::SUM_FIELD, Value::Number(number)) => sum_field = size(number),
+                (scan_range::GROUP_FIELD, Value::Number(number)) => group_field = size(number),
                 _ => {}
             }
         }
@@ -103,6 +110,9 @@ impl NodeScan {
             kind::SCAN_INDEX | kind::SCAN_INDEX_VIEW => Some(index_id),
             _ => (index_id != 0).then_some(index_id),
         };
+        if count_only && scan.index_id.is_some() {
+            scan.totals = TotalledFields::of(sum_field, group_field);
+        }
         if let Some(first) = heads.first().filter(|_| scan.index_id.is_some()) {
             scan.head_count = heads.len();
             scan.head_parts = parts_of(first);

@@ -10,6 +10,7 @@ use super::page_token::table_of;
 use super::reply::Reply;
 use super::request::Request;
 use super::routes::{Route, Table};
+use super::scan_call::range_cache::RangeCache;
 use super::scan_request::PageLimits;
 use super::ticket::{InFlight, Ticket};
 use crate::hash::shard_index;
@@ -23,12 +24,13 @@ const ROUTED_PAGES_MAX: u64 = 128;
 /// A node's rows may take this many times its share of a page's bytes.
 pub const HEADROOM: f64 = 2.0;
 
-/// The limits of pages, and the memory that is reserved for the router's.
+/// The limits of pages, the ranges of queries, and the memory that is reserved for the router's.
 #[derive(Debug, Default)]
 pub struct Pages {
     /// With the default, the router takes no page.
     pub limits: PageLimits,
     pub bytes_max: u64,
+    pub ranges: RangeCache,
     routed: Arc<InFlight>,
 }
 

@@ -1,5 +1,7 @@
 //! Reads the calls for scans and index queries that the router can take: those of a table's present rows, whose
-//! caller has sent the range of a query along.
+//! caller has sent the range of a query along, or whose range is in the `range_cache`.
+
+pub mod range_cache;
 
 use super::context::Context;
 use super::options::ReadOptions;

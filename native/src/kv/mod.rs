@@ -6,7 +6,8 @@
 //!   two-phase commit.
 //! - Scans: `scan` makes the messages of clients, and `armada` those of Armada's clients. `block_counts` remembers
 //!   the numbers of keys in ranges.
-//! - Secondary indexes: `index` computes the positions of rows, and `index_compares` the digest of a query.
+//! - Secondary indexes: `index` computes the positions of rows and their totals, and `index_compares` the digest of a
+//!   query.
 //! - Watches: `changes` makes the messages that report changes to clients.
 
 pub mod apply;

@@ -34,6 +34,11 @@ impl NodeScan {
     }
 
     #[getter]
+    fn has_totals(&self) -> bool {
+        self.0.totals.is_some()
+    }
+
+    #[getter]
     pub fn is_plain_page(&self) -> bool {
         self.0.form.has_rows() && self.0.head_count == 0
     }

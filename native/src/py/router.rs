@@ -230,6 +230,10 @@ impl FastPathRouter {
         }
     }
 
+    fn remember_range(&self, query: &[u8]) {
+        self.driver.lock().pages.ranges.remember(query);
+    }
+
     fn page_bytes(&self) -> u64 {
         self.driver.lock().pages.bytes()
     }

@@ -1,4 +1,4 @@
-//! `ScanReader`: one chunk of a scan, a query or a count, over one or more shards, in bounded steps.
+//! `ScanReader`: one chunk of a scan, a query, a count or a sum, over one or more shards, in bounded steps.
 //! `tests/harness/storage/python_reader.py` is a model of it.
 //!
 //! The rows of several shards are merged by position. They are counted one shard after the other, so the `rest` of such
@@ -21,6 +21,7 @@ use super::owned_keys::{user_key_of, OwnedKeys};
 use super::row_streams::{Bytes, Ranges, Rows};
 use super::shard_view::{OpenIndex, ShardView};
 use crate::fast_path::node_scan;
+use crate::kv::index::totals::Totals;
 use crate::kv::index::QUEUE_PREFIX;
 use crate::kv::scan::{Capacity, Form, Taken};
 use crate::kv::stored::{data_key, Head, DATA};
@@ -178,6 +179,8 @@ pub struct ScanReader {
     /// The rows of remembered blocks that may yet be counted without taking any of `room`.
     remembered_room: usize,
     taken: Taken,
+    /// Of the entries that a count has taken.
+    totals: Option<Totals>,
     skipped: usize,
     last_passed: Option<StreamKey>,
 }
@@ -299,6 +302,9 @@ impl ScanReader {
         put_number(&mut part, scan_part::COUNT, self.taken.count as u64);
         put_bytes(&mut part, scan_part::REST, self.rest());
         part.extend_from_slice(&self.part_tail);
+        if let Some(totals) = &self.totals {
+            totals.put(&mut part);
+        }
         let part_bytes = self.taken.block.len() + part.len();
         let mut frame_head = Vec::new();
         if as_frame {
@@ -361,6 +367,7 @@ impl ScanReader {
             },
             remembered_room: scan.remembered_rows_max,
             taken: Taken::default(),
+            totals: scan.totals.map(|fields| Totals::new(fields, scan.bytes_max)),
             skipped: 0,
             last_passed: None,
         })
@@ -519,8 +526,14 @@ impl ScanReader {
             return Ok(());
         }
         let position = item.position(py);
-        if !self.taken.add(&mut self.room, self.form, position, key, row).ok_or_else(unknown_format)? {
+        let is_full = self.totals.as_ref().is_some_and(Totals::is_full);
+        if is_full
+            || !self.taken.add(&mut self.room, self.form, position, key, row).ok_or_else(unknown_format)?
+        {
             self.end(State::Ended([position, if self.reverse { &[0] } else { &[] }].concat()));
+        } else if let (Some(totals), Some(encoder)) = (&mut self.totals, &self.encoder) {
+            let with_head = &item.without_space(py)[encoder.get().prefix().len()..];
+            totals.add(with_head).ok_or_else(|| PyValueError::new_err("an entry has no number to add"))?;
         }
         Ok(())
     }

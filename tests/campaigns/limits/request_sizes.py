@@ -376,6 +376,17 @@ async def any_of(target, count):
     return "as stated, with values of 500 bytes"
 
 
+@check("groups of a group_by")
+async def groups(target, count):
+    table = await target.new_table(2)
+    index = await table.create_index("by_number", [IndexField("number", int)])
+    await table.put_many({str(number): json.dumps({"number": number}) for number in range(count + 1)})
+    assert await index.sum("number", end=count, group_by="number") == {number: number for number in range(count)}
+    with refused(count):
+        await index.count(group_by="number")
+    return "as stated"
+
+
 @check("keys per put_many")
 async def put_many(target, count, count_if_absent):
     for limit, if_absent in ((count, False), (count_if_absent, True)):

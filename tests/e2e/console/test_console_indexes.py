@@ -174,3 +174,31 @@ def test_commands_create_list_and_drop(index):
 )
 def test_commands_explain_bad_input(index, line, code, message):
     assert message in index(line, code).stderr
+
+
+@pytest.mark.parametrize(
+    ("form", "cells", "arguments", "output"),
+    [
+        ("value0=Oslo&end=4&sum=age", ["4", "6"], "Oslo --end 4 --sum age --json", '{"sum": 6}\n'),
+        ("prefix=%22&group_by=city", ['"><b>', "1"], "--prefix '\"' --count --group-by city", '"><b>\t1\n'),
+        (
+            "value0=%5CN&sum=age&group_by=city",
+            [r"\N", "1", "-1"],
+            r"'\N' --sum age --group-by city --json",
+            '{"group": null, "sum": -1}\n',
+        ),
+    ],
+)
+def test_totals(signed_in, index, form, cells, arguments, output):
+    page = signed_in.get(f"{PAGE}&{form}").text
+    shown = re.findall(r'<td class="field">(?:<bdi>)?([^<]*)', page)
+    assert list(map(html.unescape, shown)) == cells
+    assert index(f"scan city {arguments}").stdout == output
+
+
+def test_refused_totals(signed_in, index):
+    page = signed_in.get(f"{PAGE}&sum=city")
+    assert page.status_code == 400 and "an exact sum needs" in page.text
+    assert "an exact sum needs" in index("scan city --sum city", 2).stderr
+    assert "--group-by needs --sum" in index("scan city --group-by city", 2).stderr
+    assert "--sum adds up all matching rows" in index("scan city --sum age --limit 1", 2).stderr

@@ -42,6 +42,7 @@ VALID: dict[str, Any] = {
     "name": "rows",
     "fields": [flotta.IndexField("name", str)],
     "path": "name",
+    "field": "size",
     "version": 1,
     "ttl_ms": 3_600_000,
     "delay_ms": 3_600_000,
@@ -87,6 +88,7 @@ NEUTRAL = """
     relation replace replicas request_id resume reverse run_ms_max running separator server_name shards skip_first
     skip_last strict tag_type tags target timeout timeout_ms tls tls_ca tls_cert tls_key tls_server_name token ttl
     type types unique until value_bytes_max values wait wait_max write zone
+    group_by sum_
     advance_ms all_ comment extend_ttls retry_on tick token_file
 """
 """The other optional arguments. Their blanks are compared with the call that omits them."""
@@ -167,6 +169,8 @@ def row_of(site: Site, name: str) -> dict[str, Any]:
         rows[method] = {"key": "counter"}
     for method in ("Index.scan", "Index.count", "TransactionIndex.scan", "TransactionIndex.count"):
         rows[method] = {"values": []}
+    for method in ("Index.sum", "TransactionIndex.sum"):
+        rows[method] = {"values": []}
     for method in ("Queue.get", "Queue.cancel"):
         rows[method] = {"job_id": site.ready_id}
     owner, _, method = name.rpartition(".")
@@ -219,6 +223,8 @@ USES: dict[str, Use] = {
     "Client": _on(lambda site: site.client),
     "Session": _on(lambda site: site.rows.session()),
     "Snapshot": _inside(lambda site: site.client.snapshot("rows", "default")),
+    "Index.sum": _on(lambda site: site.rows.index("size")),
+    "TransactionIndex.sum": lambda site, call: site.rows.transact(lambda t: call(t.index("size"))),
     "Index": _on(lambda site: site.rows.index("name")),
     "Scan": _on(lambda site: site.rows.scan()),
     "Conditional": _on(lambda site: site.rows.conditional(), lambda _, steps: steps.get("none").commit()),

@@ -29,6 +29,7 @@ class Site:
         self.rows = client.table(client.create_table("rows", tags=True).name)
         self.mail = client.queue("mail")
         self.rows.create_index("name", [flotta.IndexField("name", str)], strict=False)
+        self.rows.create_index("size", [flotta.IndexField("name", str), flotta.IndexField("size", int)], strict=False)
         with self.rows.watch("mark2") as watch:
             self.watch_token = watch.token
         for mark in ("mark1", "mark2", "mark3"):

@@ -317,3 +317,10 @@ def test_get_never_returns_a_row_for_none(client, name):
     with pytest.raises(InvalidArgumentError, match="use scan"):
         index.get(None)
     assert keys(index.scan(None)) == "1"
+
+
+def test_stored_index_raises_if_a_group_could_miss_a_row(orders):
+    for read in (lambda query: query(orders), orders.transact):
+        assert read(lambda source: source.index("recent").count("bob", group_by="placed")) == {NOON: 1}
+        with pytest.raises(InvalidArgumentError, match="row b'2' does not fit"):
+            read(lambda source: source.index("recent").count("ann", group_by="placed"))

@@ -311,6 +311,8 @@ async def _indexes(cluster: MatrixCluster, method: str, variant: str) -> Fields 
     if method.startswith("Query"):
         snapshot = await _snapshot(cluster, "Scan", "") if variant else {}
         return {**snapshot, "table": table, "index": INDEX["name"], "scan": {}}
+    if method == "Sum":
+        return {"query": await _indexes(cluster, "Query", variant), "group_by": "$created"}
     return {"table": table, "name": INDEX["name"]} if method == "Drop" else GrpcRequest([{"table": table}], b"$created")
 
 

@@ -10,9 +10,11 @@ from flotta_cluster.indexes.definitions import FIRST_EXTRACTION
 from flotta_coordinator import wire
 from flotta_coordinator.api import indexes_service
 from flotta_coordinator.core.indexes.index_reports import IndexReports
+from flotta_gateway.core import totals
 from flotta_gateway.faces.flotta.sources import requests as source_requests
 from flotta_gateway.mirrors import mirror_commands
 from flotta_gateway.mirrors.mirrored_indexes import offer_indexes
+from flotta_gateway.scans import scanner
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta import kv_tables_pb2, tables_pb2
 from flotta_proto.flotta.cluster_pb2 import IndexReport
@@ -147,3 +149,19 @@ def test_mirror_follows_an_index_that_is_declared_again(sites):
     assert declare(strict=True).spec.strict
     mirror.until(lambda: ready(mirror), USERS)
     assert query(source, "n") == query(mirror, "n") == (b"dcba", b"")
+
+
+def test_mirror_of_several_shards_has_sums(sites, monkeypatch):
+    """It has no strict snapshots, so a sum that meets a change continues in other views."""
+    source, mirror = sites
+    create(source, "plain")
+    source.order(OperatorStub, "SetShardCount", SetShardCountRequest(table=USERS, num_shards=2))
+    mirror.until(lambda: mirror.table(USERS).num_shards == 2 and mirror.is_at_rest() and ready(mirror), USERS)
+    monkeypatch.setattr(totals, "PAGE_BYTES_DEFAULT", 1)
+    monkeypatch.setattr(totals, "SHARE_BYTES_MIN", 1)
+    changes = [False]
+    monkeypatch.setattr(scanner, "is_same_state", lambda *_: not changes or changes.pop())
+    request = pb.SumRequest(query={"table": USERS, "index": "plain"}, field="n")
+    response = mirror.cluster.call(IndexQueriesStub, "Sum", request, address=mirror.address)
+    raise_unless_ok(response.status)
+    assert ([group.sum for group in response.groups], changes) == ([str(-sum(b"abcd"))], [])

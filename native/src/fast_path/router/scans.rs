@@ -17,8 +17,11 @@ impl<T> Router<T> {
         arrival: &Arrival<'_>,
         now_us: u64,
     ) -> Option<Job<T>> {
+        let is_query = method.kind == Some(Kind::ScanIndex);
+        let completed = if is_query { self.pages.ranges.complete(arrival.message) } else { None };
+        let message = completed.as_deref().unwrap_or(arrival.message);
         let (name, page, mut request) =
-            read_scan(method, arrival.message, self.bounds.requests, self.pages.limits, &self.tables)?;
+            read_scan(method, message, self.bounds.requests, self.pages.limits, &self.tables)?;
         let meter = self.permissions.find(arrival.authorization, name, Kind::Scan, now_us)?.meter;
         let table = self.tables.get(name)?;
         let stalled = &self.stalled_shards;

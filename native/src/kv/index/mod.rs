@@ -9,6 +9,7 @@ mod iso_times;
 mod json;
 mod numbers;
 mod times;
+pub mod totals;
 
 pub use current_extraction::{CurrentEncoder, MISFIT, QUEUE_PREFIX};
 

@@ -4,7 +4,7 @@
 use super::put_integer;
 use crate::limits::EXPONENT_MAX;
 
-const EXPONENT_BIAS: i64 = 5_000;
+pub const EXPONENT_BIAS: i64 = 5_000;
 /// Two to the power of 63.
 const WHOLE_FLOAT_LIMIT: f64 = 9_223_372_036_854_775_808.0;
 

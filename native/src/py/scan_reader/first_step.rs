@@ -114,7 +114,7 @@ impl<'py> NewReader<'py> {
     ) -> PyResult<Option<Self>> {
         let py = request.py();
         let scan = &request.get().0;
-        let is_count = scan.form == Form::Count && scan.head_count == 0;
+        let is_count = scan.form == Form::Count && scan.head_count == 0 && scan.totals.is_none();
         let has_locks = lanes.iter().any(|lane| lane.checks_locks);
         if !(is_count || request.get().is_plain_page()) || has_locks || !are_alike(lanes)? {
             return Ok(None);

@@ -36,7 +36,9 @@ impl<'py> Source<'py> {
             Source::Keys(streams, special_keys) => {
                 streams.len() == shards && special_keys.len() == shards && !scan.form.has_rows()
             }
-            Source::Blocks { special_keys, .. } => special_keys.len() == shards && scan.form == Form::Count,
+            Source::Blocks { special_keys, .. } => {
+                special_keys.len() == shards && scan.form == Form::Count && scan.totals.is_none()
+            }
         }
     }
 

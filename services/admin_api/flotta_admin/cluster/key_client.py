@@ -26,7 +26,7 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.commits.transactions import commit
 from flotta._async.connections import AsyncConnections
 from flotta._async.gateways import AsyncGateways
-from flotta._async.indexes.index_calls import list_statuses, send_query
+from flotta._async.indexes.index_calls import list_statuses, send_query, send_sum
 from flotta._async.queues.queue_stats import read_queue_page
 from flotta._async.scans import AsyncPager
 from flotta._core.messages import get_request, put_request, raise_unless_read, version_of
@@ -159,6 +159,10 @@ class KeyClient:
             reply = await send_query(calls, query, calls.attempts(None))
             raise_unless_read(reply.status)
         return reply.response
+
+    async def sum(self, token: str, request: indexes_pb2.SumRequest) -> indexes_pb2.SumResponse:
+        with self.sdk_calls(token, request.query.table) as calls:
+            return await send_sum(calls, request, calls.attempts(None))
 
     async def queues(
         self, token: str, table: str, name: str = "", page_token: bytes = b"", count_max: int = 0

@@ -16,6 +16,7 @@ from typing import Final, Self
 
 from flotta_cluster.cluster_limits import SHARDS_MAX
 from flotta_cluster.errors import ServiceError
+from flotta_cluster.indexes.totals import Totals
 from flotta_native import Page, Refused
 from flotta_proto.flotta.indexes_pb2 import QueryRange
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
@@ -54,6 +55,7 @@ class ScanPage:
     rest: bytes = b""  # where the next page begins, or in reverse ends; empty after the last page
     missing: Missing = Missing.NOTHING
     has_waited: bool = False  # for a shard
+    totals: Totals | None = None  # of a sum whose range is not empty
 
 
 class PagePlan:

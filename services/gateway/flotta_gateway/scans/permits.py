@@ -182,6 +182,8 @@ def _without_rows(request: Operation, rows_max: int | None) -> Operation:
     probe.scan.count_only = True
     probe.scan.keys_only = False
     probe.scan.positions_only = False
+    probe.scan.sum_field = 0
+    probe.scan.group_field = 0
     probe.scan.bytes_max = 1
     probe.scan.fails_if_stuck = False
     if rows_max is not None:

@@ -14,20 +14,25 @@ deadline; a page that failed returns no rows.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+import asyncio
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+from copy import copy
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Protocol
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, key_hash, table_of
+from flotta_cluster.indexes.totals import Totals
 from flotta_cluster.permissions import ALL_TABLES
 from flotta_cluster.requests.request_limits import POSITION_BYTES_MAX, VALUE_BYTES_MAX
 from flotta_native import FastPathRouter
+from flotta_proto.flotta.indexes_pb2 import QueryRequest
 from flotta_proto.flotta.storage_pb2 import Operation, ScanPart, ScanRange
 
 from flotta_gateway.core.scans import SHARE_BYTES_MIN, Missing, PagePlan, Residue, ScanPage, missing_residues
+from flotta_gateway.core.totals import FIRST_ROWS, StateChanged, TotalsPlan, add_part, is_same_state
 from flotta_gateway.dispatch.admission import AdmissionQueue, Flow
 from flotta_gateway.dispatch.call import Caller
 from flotta_gateway.dispatch.node_call import Submit, answers_to
@@ -111,6 +116,10 @@ class Scanner:
         """The memory that is reserved for pages."""
         return self._router.page_bytes() + self.queue.rule.used()
 
+    def remember_range(self, query: QueryRequest) -> None:
+        """Let the router take further queries with these conditions, although their clients send no range."""
+        self._router.remember_range(query.SerializeToString())
+
     def permit(self, deadline_ms: float) -> Permit:
         return Permit(self.queue, self.stalled, self._routing, deadline_ms)
 
@@ -179,6 +188,8 @@ class _PageWork:
         request = self.plan.request
         try:
             every = await self._residues()
+            if isinstance(self.plan, TotalsPlan):
+                return await self.totals(every, self.plan)
             if request.skip:
                 return await self.skip(every)
             return await (self.count(every) if request.count_only else self.rows(every))
@@ -220,6 +231,53 @@ class _PageWork:
                 part.rest = part.rest or page.rest
                 parts[residue] = part
         return page
+
+    async def totals(self, every: list[Residue], plan: TotalsPlan) -> ScanPage:
+        """Count all entries, each shard in one state, or raise StateChanged.
+
+        If the plan needs one instant, each live shard answers again after all have answered once. So there was an
+        instant at which all had these states."""
+        first, *later = plan.pieces(len(every))
+        await self._reserve(every, first, max(ROW_COUNTS_MIN, COUNTED_SHARDS_MAX // len(every)))
+        is_live = isinstance(self.source, _LiveShards)
+        needs_proof = is_live and plan.needs_one_instant
+        opening = copy(first)
+        if needs_proof:
+            opening.rows_max = min(opening.rows_max, FIRST_ROWS)
+        if is_live:
+            states = await self._complete(every, opening)
+        else:
+            states = dict(zip(every, await self._ask(every, opening), strict=True))
+        if needs_proof and (len(states) > 1 or any(part.rest for part in states.values())):
+            await self._ask_again(states, dict.fromkeys(states, plan.revision_probe()))
+        totals = Totals(plan.fields)
+        count = await self._add_to_end(totals, states, first, states)
+        for piece in later:
+            parts = await self._ask_again(states, dict.fromkeys(states, piece))
+            count += await self._add_to_end(totals, states, piece, parts)
+        return ScanPage(states.values(), count=count, totals=totals)
+
+    async def _add_to_end(self, totals: Totals, states: Parts, piece: ScanRange, parts: Parts) -> int:
+        """Add these first answers for a piece, and then all their rests. Returns the number of entries."""
+        count = 0
+        while parts:
+            rests = {}
+            for residue, part in parts.items():
+                add_part(totals, part)
+                count += part.count
+                if part.rest:
+                    rests[residue] = copy(piece)
+                    rests[residue].start = part.rest
+                await asyncio.sleep(0)  # each part may have thousands of groups
+            parts = await self._ask_again(states, rests) if rests else {}
+        return count
+
+    async def _ask_again(self, states: Parts, scans: Mapping[Residue, ScanRange]) -> Parts:
+        """Raises StateChanged unless the answers are of the same states as those in `states`."""
+        parts = dict(zip(scans, await self._ask_each(scans), strict=True))
+        if not all(is_same_state(states[residue], part) for residue, part in parts.items()):
+            raise StateChanged(states.keys())
+        return parts
 
     async def skip(self, every: list[Residue]) -> ScanPage:
         """A single shard counts the rows to skip. Several send their positions, since only a merge finds the first."""
@@ -275,12 +333,15 @@ class _PageWork:
         return parts
 
     async def _ask(self, residues: Sequence[Residue], scan: ScanRange) -> list[ScanPart]:
+        return await self._ask_each(dict.fromkeys(residues, scan))
+
+    async def _ask_each(self, scans: Mapping[Residue, ScanRange]) -> list[ScanPart]:
         requests = []
-        for _ in residues:
+        for scan in scans.values():
             request = Operation(kind=self.plan.kind, scan=scan)
             request.MergeFrom(self.template)
             requests.append(request)
-        return await self.source.ask(residues, requests, self.deadline_ms, self.permit.submit)
+        return await self.source.ask(list(scans), requests, self.deadline_ms, self.permit.submit)
 
     async def _reserve(self, residues: Sequence[Residue], piece: ScanRange, running_max: int | None = None) -> None:
         """Wait for a permit to ask these shards, with memory for their answers. It replaces what the page holds."""

@@ -181,7 +181,7 @@ class Chunk:
         index = self._index
         if index is not None and (index.skips_queues or (index.spec.has_list and len(self._ranges.heads) > 1)):
             return False
-        return self._scan.count_only
+        return self._scan.count_only and not self._request.has_totals
 
     def _list_special_keys(self) -> list[SpecialKeys] | None:
         """The special keys of each shard; None if it is better to read the rows. In the order of keys, a row is cheaper

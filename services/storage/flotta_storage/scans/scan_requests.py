@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple
 
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import table_of
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
 from flotta_native import NodeScan, ScanReader
@@ -137,6 +138,8 @@ class ShardScanner:
     ) -> Chunk:
         """A chunk for an arriving scan, whose replicas have its epochs and give its guarantee. Raises ChunkRefused or
         StateCorrupt."""
+        if request.has_totals and not self._knows_sums():
+            raise ChunkRefused("the upgrade is not finished")
         stamp_ms = self._shards.stamps.of if guarantee == LINEARIZABLE else None
         views = []
         for replica in replicas:
@@ -232,6 +235,9 @@ class ShardScanner:
         elif not scan.barriers_left:
             self._queue(scan)
 
+    def _knows_sums(self) -> bool:
+        return self._shards.levels(()) >= Feature.SUMS.level
+
     def _has_free_place(self) -> bool:
         return len(self._running) + len(self._waiting) < RUNNING_MAX
 
@@ -300,6 +306,8 @@ class ShardScanner:
         is_late = scan.is_merged_count and self._groups.now_ms() >= scan.stop_ms
         if is_late or not self._shards.budget.has_room_for_rows(scan.size):
             return replies.rate_limited(request)
+        if (request.scan.sum_field or request.scan.group_field) and not self._knows_sums():
+            return replies.needs_finish(request, Feature.SUMS.label)
         try:
             if scan.kept is not None:
                 parsed = NodeScan.of(known_bytes(request))

@@ -65,23 +65,32 @@ class TableHistory:
         floor_ms = max((write.began_ms for write in writes if write.ended_ms < period.began_ms), default=0)
         return [write.rows[key] for write in writes if write.ended_ms >= floor_ms] + [None] * (not floor_ms)
 
-    def _positions(self, index: str, query: IndexQuery, key: bytes, period: Period) -> Iterator[frozenset[Any]]:
-        """Where the key was in the result, for each state that it may have had."""
+    def instants(self, period: Period) -> list[float]:
+        """Whatever rows the table may have had together in the period, it may have had at one of these times."""
+        ends = {write.ended_ms for writes in self.writes.values() for write in writes}
+        return [period.ended_ms, *sorted(at for at in ends if period.began_ms <= at < period.ended_ms)]
+
+    def states(self, index: str, key: bytes, period: Period, instant_ms: float = 0) -> Iterator[Sequence[Any]]:
+        """The key's entries, for each state that it may have had. `instant_ms` narrows the writes, but not expiry."""
         rules = INDEXES[index]
         needs_header = bool({"$created", "$updated"} & {field.path for field in rules.fields})
-        for value in self._values(key, period):
+        for value in self._values(key, Period(instant_ms, instant_ms) if instant_ms else period):
             if value is None:
-                yield NOWHERE
+                yield ()
                 continue
             if value not in self._headers and not needs_header:
-                yield query.positions(key, extract(rules, key, value))  # replaced at once, or lost
+                yield extract(rules, key, value)  # replaced at once, or lost
                 if value in self.expiring:
-                    yield NOWHERE
+                    yield ()
             for header in self._headers.get(value, ()):
                 if header.expired(period.ended_ms + CLOCK_SLACK_MS):
-                    yield NOWHERE
+                    yield ()
                 if not header.expired(period.began_ms - CLOCK_SLACK_MS):
-                    yield query.positions(key, extract(rules, key, value, header.create_ms, header.update_ms))
+                    yield extract(rules, key, value, header.create_ms, header.update_ms)
+
+    def _positions(self, index: str, query: IndexQuery, key: bytes, period: Period) -> Iterator[frozenset[Any]]:
+        """Where the key was in the result, for each state that it may have had."""
+        return (query.positions(key, entries) for entries in self.states(index, key, period))
 
     def check_pages(self, index: str, query: IndexQuery, pages: Sequence[ReadPage]) -> None:
         def precedes(first: Any, second: Any) -> bool:

@@ -10,6 +10,8 @@ from unittest.mock import patch
 
 from flotta._core.paging import offsets
 from flotta_consensus.api import LogEntry
+from flotta_gateway.core import totals
+from flotta_gateway.scans import scanner
 from flotta_native import NodeScan
 from flotta_proto.flotta.storage_pb2 import ANY, SCAN_EXTENDED, Operation, ScanPart, ScanRange
 from flotta_sim.checkers import SafetyViolation
@@ -38,6 +40,8 @@ def small_steps(seed: int) -> Iterator[None]:
         patch.object(chunks, "STEP_ROWS", rng.choice((3, chunks.STEP_ROWS))),
         patch.object(chunks, "BLOCK_KEYS", rng.choice((1, 2, 5))),
         patch.object(offsets, "SMALL_OFFSET_MAX", 0),  # or the SDK would drop these few rows, and no shard skip any
+        patch.object(scanner, "FIRST_ROWS", rng.choice((1, 3, scanner.FIRST_ROWS))),
+        patch.multiple(totals, PAGE_BYTES_DEFAULT=1, SHARE_BYTES_MIN=rng.choice((1, 100, 10_000))),
     ):
         yield
 

@@ -12,7 +12,7 @@ _DEMANDED = (
     "scans_across_resharding", "children_compared", "merges", "move_ordered", "crashes", "partitions",
     "snapshots_installed", "queries_without_python", "queries_over_open_parts", "strict_builds",
     "first_extraction_builds", "builds_failed_on_invalid_rows", "rows_repeated_by_lists",
-    "rows_at_offsets", "rows_of_several_values", "counts_compared",
+    "rows_at_offsets", "rows_of_several_values", "counts_compared", "sums", "groups", "sums_while_resharding",
 )  # fmt: skip
 
 SIMULATOR = Simulator(

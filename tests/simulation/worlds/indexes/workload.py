@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from itertools import count
+from random import Random
 from typing import Any
 
 import flotta
@@ -207,15 +208,19 @@ class IndexWorkload:
             load = BackupsStub(channel).Load(request, timeout=1, metadata=channel.metadata)
             await self.record("loads", {table: {key: value}}, load)
 
+    def samples(self, table: str, name: str, rng: Random) -> list[tuple[Any, ...]]:
+        """The entries of recent rows, from which queries take their values."""
+        times_ms = (int(self.now_ms()) - rng.randrange(2_000) for _ in count())
+        extracted = (extract(INDEXES[name], *row, next(times_ms), next(times_ms)) for row in self._recent[table])
+        return [values for entries in extracted for values in complete(entries)]
+
     async def read(self, client: AsyncClient) -> None:
         rng, began_ms = self._rng, self.now_ms()
         table = rng.choice((SINGLE, TAGGED, TAGGED))
         if not self.indexes[table]:
             return
         name = rng.choice(self.indexes[table])
-        times_ms = (int(began_ms) - rng.randrange(2_000) for _ in count())
-        extracted = (extract(INDEXES[name], *row, next(times_ms), next(times_ms)) for row in self._recent[table])
-        samples = [values for entries in extracted for values in complete(entries)]
+        samples = self.samples(table, name, rng)
         query = draw_query(rng, samples) if samples and rng.random() < 0.9 else IndexQuery(invalid=True)
         query = query._replace(values=draw_any_of(self._options_rng, query.values, samples))
         try:

@@ -46,6 +46,7 @@ from tests.simulation.worlds.indexes.schema import (
     TWIN_KEYS,
     extraction_by_name,
 )
+from tests.simulation.worlds.indexes.sums import SumReads
 from tests.simulation.worlds.indexes.workload import FAULTS, REFUSALS, IndexWorkload
 from tests.simulation.worlds.sdk.front import Front, FrontProfile
 from tests.simulation.worlds.sdk.process import ClientProcess, simulated_sdk
@@ -119,6 +120,7 @@ class IndexWorld:
 
     async def _program(self) -> None:
         workload, (near, far) = self._workload, (gateway.address for gateway in self._cluster.gateways)
+        sums = SumReads(self._cluster, workload)
         while self._cluster.map_rules.newest.default_table is None:  # noqa: ASYNC110 - no event to await
             await asyncio.sleep(0.1)
         async with AsyncClient(near, timeout_ms=3_000) as first, AsyncClient(far, timeout_ms=3_000) as second:
@@ -127,6 +129,7 @@ class IndexWorld:
             await asyncio.gather(*map(self._reset_rows, KEYS))
             steps = [partial(step, client) for client in self._clients for step in (workload.write, workload.write)]
             steps += [partial(workload.read, client) for client in self._clients]
+            steps += [partial(sums.read, client) for client in self._clients]
             await asyncio.gather(self._inject_faults(), *map(self._manage, KEYS), *map(self._repeat, steps))
             self._waits_for = "the last queries"
             for table, names in workload.indexes.items():

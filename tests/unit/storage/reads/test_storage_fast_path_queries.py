@@ -1,4 +1,4 @@
-"""The router takes the index queries that bring their range."""
+"""The router takes the index queries that bring their range, or whose range it has cached."""
 
 import zlib
 from unittest.mock import patch
@@ -102,6 +102,21 @@ def test_any_of_merges_its_values_in_all_shards(shards, nodes):
 def test_router_takes_only_a_range_of_the_present_index_and_rows(fields):
     query = QueryRequest(table="default", index="i", **fields)
     assert not QueriedNodes(1, 1).router.offer(1, 0, query.SerializeToString(), now_us=0)
+
+
+def test_router_takes_the_conditions_whose_range_it_was_given():
+    world = QueriedNodes(1, 1)
+
+    def is_taken(number, value, **scan):
+        query = QueryRequest(table="default", index="i", values=[encode_part("", value)], scan=scan)
+        return world.router.offer(number, 0, query.SerializeToString(), now_us=0)
+
+    known = QueryRequest(table="default", index="i", values=[encode_part("", 5)], scan={"limit": 3})
+    set_range(known, INDEX, b"definition")
+    world.router.remember_range(known.SerializeToString())
+    assert is_taken(1, 5, reverse=True) and not is_taken(2, 6)
+    world.route(1, indexes={"i": (8, b"replaced")})
+    assert not is_taken(3, 5)
 
 
 @pytest.mark.parametrize("scan", [{"heads": [b"b#", b"a#"]}, {"start": bytes(5_000)}])

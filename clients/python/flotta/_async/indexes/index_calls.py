@@ -19,12 +19,14 @@ from flotta._core.indexes.client_indexes import indexes_of
 from flotta._core.messages import raise_unless_read
 from flotta._core.paging.pages import ScanReply
 from flotta._core.requests.attempts import Attempts
+from flotta._core.requests.flow_window import COUNTS, FlowKey
 from flotta._core.requests.retries import METADATA_CHANGE, METADATA_READ, nothing_written
 from flotta.errors import NoIndexError
 from flotta.transport.methods import service
 
 _METHODS = service(pb, "Indexes", "secondary indexes") | service(pb, "IndexQueries", "secondary indexes")
 _QUERY = _METHODS["Query"]._replace(parse=ScanReply)
+_SUM = _METHODS["Sum"]._replace(feature="sums and group_by")
 _NOT_FOUND = Status.NOT_FOUND
 
 
@@ -45,6 +47,18 @@ async def send_query(calls: AsyncCalls, query: pb.QueryRequest, attempts: Attemp
     if reply.status.code == _NOT_FOUND:
         raise NoIndexError(reply.status.message)
     return reply
+
+
+async def send_sum(calls: AsyncCalls, request: pb.SumRequest, attempts: Attempts) -> pb.SumResponse:
+    """One unchecked sum, with retries while the cluster is overloaded."""
+    table = request.query.table
+    attempts.flow = attempts.flow or FlowKey(table, COUNTS)  # short calls must not wait behind it
+    send = partial(calls.cluster.exchange, _SUM, request, attempts, table=table)
+    response: pb.SumResponse = await calls.retry_on_overload(send, attempts)
+    if response.status.code == _NOT_FOUND:
+        raise NoIndexError(response.status.message)
+    raise_unless_read(response.status)
+    return response
 
 
 async def read_rows(

@@ -18,7 +18,7 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.class_checks import expire_checks
 from flotta._async.indexes.declarations import declare_index, warn_of_incomplete_rows
 from flotta._async.indexes.index_calls import get_status, list_statuses, send_drop, send_query
-from flotta._async.indexes.page_checks import checked_page, needs_check
+from flotta._async.indexes.page_checks import checked_page, checked_sum, needs_check
 from flotta._async.observed_methods import observed, on_index, one_row
 from flotta._async.outside_checks import check_call
 from flotta._async.primitives import Event
@@ -26,6 +26,7 @@ from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
 from flotta._core.indexes.index_fields import WantedIndex, index_name, info_of
 from flotta._core.indexes.index_queries import cursor_scope, describe_conditions, only_entry, query_of
+from flotta._core.indexes.index_totals import count_request, counted_rows, sum_request
 from flotta._core.key_ranges import checked_limit
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.paging.pages import ScanReply
@@ -185,7 +186,7 @@ class AsyncIndex(Generic[V]):
             pager.observed_as("index.scan", self.name), request, *sizes(limit, page_size), on_decode_error, offset
         )
 
-    @observed("index.count", on_index, rows=int, checks_itself=True)
+    @overload
     async def count(
         self,
         *values: object,
@@ -193,11 +194,41 @@ class AsyncIndex(Generic[V]):
         end: object = OMITTED,
         prefix: str = OMITTED,
         limit: int | None = None,
+        group_by: None = None,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
-    ) -> int:
+    ) -> int: ...
+
+    @overload
+    async def count(
+        self,
+        *values: object,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
+        group_by: str,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> dict[Any, int]: ...
+
+    @observed("index.count", on_index, rows=counted_rows, checks_itself=True)
+    async def count(
+        self,
+        *values: object,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
+        limit: int | None = None,
+        group_by: str | None = None,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> int | dict[Any, int]:
         """The number of entries that `scan` would return. With `limit`, counting stops there.
+
+        With `group_by` instead, the result is a dict with a count for each value of that field, by the rules of `sum`.
 
         The first count of a range reads all its keys, and later ones only those near recent writes, as with a table's
         `count`. A count reads all keys again after a split or merge, in a snapshot, and for an `AnyOf` on an index with
@@ -207,8 +238,41 @@ class AsyncIndex(Generic[V]):
         await self._check_call("index.count", timeout_ms)
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
-        pager = AsyncIndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
-        return await pager.count(request, checked_limit(limit))
+        query = self._query(values, start, end, prefix)
+        if group_by is None:
+            return await AsyncIndexPager(self._calls, timeout_ms, query).count(request, checked_limit(limit))
+        query.scan.CopyFrom(request)
+        grouped = count_request(query, group_by, limit)
+        counts: dict[Any, int] = await checked_sum(self._calls, grouped, self._calls.attempts(timeout_ms))
+        return counts
+
+    @observed("index.sum", on_index, checks_itself=True)
+    async def sum(
+        self,
+        field: str,
+        *values: object,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
+        group_by: str | None = None,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> Any:
+        """The exact sum of `field` in the entries that `scan` would return. It must be an `int` or a `Decimal` field of
+        the index, and the result has its type. Nulls add nothing, so a sum of no entries is 0.
+
+        With `group_by`, another field of the index, the result is a dict with a sum for each value of that field, in
+        their order. Raises InvalidArgumentError for more than 10,000 groups, and if the index has a list field that
+        has no value here and is not `group_by`.
+
+        A STRONG sum shows one instant. `timeout_ms` is for the whole sum.
+        """
+        await self._check_call("index.sum", timeout_ms)
+        query = self._query(values, start, end, prefix)
+        query.scan.CopyFrom(scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms))
+        query.scan.count_only = True
+        return await checked_sum(self._calls, sum_request(query, field, group_by), self._calls.attempts(timeout_ms))
 
     @observed("index.get", on_index, rows=one_row, checks_itself=True)
     async def get(

@@ -32,7 +32,7 @@ class AsyncQueryReader:
         self._calls = calls
         self._needed = needed
         self._written_keys = written_keys
-        self.has_positions = bool(written_keys or query.any_of)
+        self.has_positions = bool(written_keys or query.any_of or query.wants_positions)
         self._query = QueryRequest(wants_positions=self.has_positions)
         self._query.MergeFrom(query)
         # Gateways answer faster without a position, and a `get` needs one only if it finds duplicates.

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Any, Generic, NamedTuple
+from typing import Any, Generic, NamedTuple, overload
 
 from flotta_cluster.requests.omitted import OMITTED
-from flotta_proto.flotta.indexes_pb2 import QueryRequest
+from flotta_proto.flotta.indexes_pb2 import QueryRequest, SumRequest
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.page_checks import may_miss_own_puts
@@ -22,13 +23,15 @@ from flotta._async.transactions.queried_rows import AsyncQueryReader
 from flotta._async.transactions.snapshot_reads import AsyncSnapshotReads
 from flotta._async.transactions.written_positions import locate_puts
 from flotta._core import arguments
+from flotta._core.indexes.client_indexes import indexes_of
 from flotta._core.indexes.index_fields import index_name
 from flotta._core.indexes.index_queries import only_entry, query_of
+from flotta._core.indexes.index_totals import count_request, counted_rows, groups_of, result_of, sum_request
 from flotta._core.indexes.invalid_rows import refuse_missed_puts
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.txn_accesses import RunAccesses
-from flotta._core.transactions.txn_queries import merged_result, record_query, stored_result
+from flotta._core.transactions.txn_queries import QueryResult, merged_result, record_query, stored_result
 from flotta._core.transactions.txn_scans import rows_needed
 from flotta.models import Entry, V
 
@@ -91,8 +94,7 @@ class AsyncTransactionIndex(Generic[V]):
         entries = await self._read(query, needed)
         return [self._run.decoded(entry) for entry in entries[offset:]]
 
-    @tracked_read
-    @observed("t.index.count", on_index, rows=int)
+    @overload
     async def count(
         self,
         *values: object,
@@ -100,12 +102,53 @@ class AsyncTransactionIndex(Generic[V]):
         end: object = OMITTED,
         prefix: str = OMITTED,
         limit: int | None = None,
-    ) -> int:
-        """The number of entries that `scan` would return, up to `limit`. Any write to one of them is a conflict."""
+        group_by: None = None,
+    ) -> int: ...
+
+    @overload
+    async def count(
+        self,
+        *values: object,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
+        group_by: str,
+    ) -> dict[Any, int]: ...
+
+    @tracked_read
+    @observed("t.index.count", on_index, rows=counted_rows)
+    async def count(
+        self,
+        *values: object,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
+        limit: int | None = None,
+        group_by: str | None = None,
+    ) -> int | dict[Any, int]:
+        """Like `AsyncIndex.count`. Any write to one of the counted entries is a conflict."""
         needed = rows_needed(limit, 0)
         query = query_of(self._calls.table, self.name, values, start, end, prefix)
+        if group_by is not None:
+            counts: dict[Any, int] = await self._add_up(count_request(query, group_by, limit))
+            return counts
         query.scan.keys_only = True
         return len(await self._read(query, needed))
+
+    @tracked_read
+    @observed("t.index.sum", on_index)
+    async def sum(
+        self,
+        field: str,
+        *values: object,
+        start: object = OMITTED,
+        end: object = OMITTED,
+        prefix: str = OMITTED,
+        group_by: str | None = None,
+    ) -> Any:
+        """Like `AsyncIndex.sum`. Any write to one of its entries is a conflict, and they count toward the 10,000."""
+        query = query_of(self._calls.table, self.name, values, start, end, prefix)
+        return await self._add_up(sum_request(query, field, group_by))
 
     @tracked_read
     @observed("t.index.get", on_index, rows=one_row)
@@ -116,8 +159,20 @@ class AsyncTransactionIndex(Generic[V]):
         entry = only_entry(query, await self._read(query, 2))
         return None if entry is None else self._run.decoded(entry)
 
+    async def _add_up(self, request: SumRequest) -> Any:
+        """The commit validates each row anyway, so the client has their positions and adds these."""
+        request.query.scan.keys_only = True
+        request.query.wants_positions = True
+        stored, result = await self._query(request.query, 0)
+        index = indexes_of(self._calls.connections).as_declared(self._calls.table, stored)
+        return result_of(index, request, groups_of(index, request, result.positions))
+
     async def _read(self, query: QueryRequest, needed: int) -> list[Entry]:
         """The first `needed` entries, undecoded. 0: all."""
+        _, result = await self._query(query, needed)
+        return result.entries
+
+    async def _query(self, query: QueryRequest, needed: int) -> tuple[IndexDefinition, QueryResult]:
         run = self._run
         table = run.accesses.tables[run.table]
         await run.read_counters()
@@ -142,4 +197,4 @@ class AsyncTransactionIndex(Generic[V]):
         with run.lock:
             run.check_open()
             record_query(run.accesses, run.table, query, result)
-        return result.entries
+        return stored.definition, result

@@ -51,6 +51,7 @@ _READS: Final = {
     "index.get": "t.index(...).get",
     "index.scan": "t.index(...).scan",
     "index.count": "t.index(...).count",
+    "index.sum": "t.index(...).sum",
     "index.invalid": "",
     "list_queues": "",
     "queue.get": "",

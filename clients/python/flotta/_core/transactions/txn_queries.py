@@ -57,6 +57,7 @@ class QueryResult(NamedTuple):
     entries: list[Entry]
     stored: list[Entry]  # the rows of `ranges`
     ranges: list[ReadRange]
+    positions: Sequence[Sequence[bytes]] = ()  # of each of `entries`, in a merged result
 
 
 class _Match(NamedTuple):
@@ -64,7 +65,7 @@ class _Match(NamedTuple):
 
     tail: bytes
     entry: Entry
-    positions: Sequence[bytes] = ()  # of a stored row: one in each range that has it
+    positions: Sequence[bytes]  # one in each range that has it
 
 
 def stored_result(query: QueryRequest, needed: int, stored: StoredRows) -> QueryResult:
@@ -85,8 +86,10 @@ def merged_result(
     stored_matches = _stored_matches(ranges, stored)
     matches = [match for match in stored_matches if match.entry.key not in written_keys]
     for put in puts:
-        tails = {ranges.tail_of(position) for position in put.positions}
-        matches += [_Match(tail, put.entry) for tail in tails if tail is not None]
+        by_tail = defaultdict[bytes | None, list[bytes]](list)
+        for position in put.positions:
+            by_tail[ranges.tail_of(position)].append(position)
+        matches += [_Match(tail, put.entry, positions) for tail, positions in by_tail.items() if tail is not None]
     matches.sort(key=lambda match: match.tail, reverse=query.scan.reverse)
     if 0 < needed <= len(matches):
         del matches[needed:]
@@ -97,6 +100,7 @@ def merged_result(
         entries=[match.entry for match in matches],
         stored=[match.entry for match in covered],
         ranges=_read_ranges(stored.definition, ranges, covered),
+        positions=[match.positions for match in matches],
     )
 
 

@@ -13,6 +13,7 @@ import typer
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.hashing import DEFAULT_TABLE, tag_of
 from flotta_cluster.indexes.definitions import TAG
+from flotta_cluster.indexes.totals import value_text
 from flotta_cluster.indexes.values import NULL_TEXT, parse_value
 from typer import Argument, Option
 
@@ -153,6 +154,12 @@ def scan(
     offset: Offset = 0,
     keys_only: KeysOnly = False,
     count: Count = False,
+    sum_: Annotated[
+        str | None, Option("--sum", metavar="FIELD", help="Print the sum of this int or decimal field.")
+    ] = None,
+    group_by: Annotated[
+        str | None, Option("--group-by", metavar="FIELD", help="Count or sum for each value of this field.")
+    ] = None,
     reverse: Annotated[bool, Option("--reverse", help="Scan in descending order.")] = False,
     invalid: Annotated[bool, Option("--invalid", help="List the rows that cannot be indexed.")] = False,
     token: Token = "",
@@ -161,7 +168,7 @@ def scan(
     timeout: Timeout = "5s",
     json_: Json = False,
 ) -> None:
-    r"""List or count the rows with given field values.
+    r"""List, count or sum the rows with given field values.
 
     Prints rows as `flotta scan` does, in index order. --start, --end and --prefix apply to the field after the last
     VALUE, or after that of --any-of. The VALUE `\N` matches null. Put `--` before negative values.
@@ -172,10 +179,16 @@ def scan(
     Examples:
         flotta index scan recent ann --reverse --limit 20
         flotta index scan recent --any-of ann --any-of bob
+        flotta index scan by_amount --sum cents --group-by customer
     """
     texts = values or []
     has_range = start is not None or end is not None or prefix is not None
     check_count(count, keys_only, reverse, offset, token)
+    if sum_ is not None and (count or invalid or keys_only or reverse or offset or token or limit is not None):
+        others = "--count, --invalid, --keys-only, --reverse, --limit, --offset and --token"
+        fail("--sum adds up all matching rows", Exit.USAGE, f"omit {others}")
+    if group_by is not None and sum_ is None and (not count or limit is not None):
+        fail("--group-by needs --sum, or --count without --limit", Exit.USAGE, USAGE_HINT)
     if tag_type is not None and tag_type not in _TAG_TYPES:
         fail(f"--tag-type is {tag_type!r:.80}; it must be one of {', '.join(_TAG_TYPES)}", Exit.USAGE, USAGE_HINT)
     if invalid and (texts or any_of or has_range or offset or count or reverse):
@@ -198,15 +211,28 @@ def scan(
         for bound, text in (("start", start), ("end", end)):
             if text is not None:
                 bounds[bound] = _parse(fields[len(fixed)], text, tag_type)
-        if count:
-            number = index.count(*fixed, **bounds, limit=limit)
-            print(json.dumps({"count": number}) if json_ else number)
-            return
-        if invalid:
-            rows = index.invalid(**paging)
+        if sum_ is not None:
+            _print_totals("sum", index.sum(sum_, *fixed, **bounds, group_by=group_by), json_)
+        elif count:
+            options: dict[str, Any] = {"limit": limit, "group_by": group_by}
+            _print_totals("count", index.count(*fixed, **bounds, **options), json_)
+        elif invalid:
+            print_rows(index.invalid(**paging), reached, keys_only, json_)
         else:
             rows = index.scan(*fixed, **bounds, reverse=reverse, offset=offset, **paging)
-        print_rows(rows, reached, keys_only, json_)
+            print_rows(rows, reached, keys_only, json_)
+
+
+def _print_totals(name: str, result: Any, json_: bool) -> None:
+    """A number, or a line for each group. In JSON a decimal is a string, which no parser rounds."""
+    if not isinstance(result, dict):
+        print(json.dumps({name: result}, default=value_text) if json_ else value_text(result))
+        return
+    for value, number in result.items():
+        if json_:
+            print(json.dumps({"group": value, name: number}, default=value_text))
+        else:
+            print(printable(value_text(value)), value_text(number), sep="\t")
 
 
 @contextmanager

@@ -10,9 +10,10 @@ from fastapi import APIRouter
 from flotta_cluster.errors import InvalidArgument, NotFound, ServiceError
 from flotta_cluster.indexes.definitions import is_strict, type_name
 from flotta_cluster.indexes.queries import set_prefix
+from flotta_cluster.indexes.totals import group_value, is_summable, value_text
 from flotta_cluster.indexes.values import NULL, NULL_TEXT, encode_field_part, parse_value
 from flotta_cluster.text_format import byte_size
-from flotta_proto.flotta.indexes_pb2 import QueryRequest
+from flotta_proto.flotta.indexes_pb2 import QueryRequest, SumRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, IndexField
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from starlette.responses import Response
@@ -29,11 +30,25 @@ PAGE_BYTES: Final = 2 << 20  # of the values, which hold the indexed fields
 def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     client = parts.context.keys
 
+    async def totals(
+        token: str, index: IndexDefinition, query: QueryRequest, form: Mapping[str, str]
+    ) -> dict[str, Any]:
+        query.ClearField("scan")
+        request = SumRequest(query=query, field=form.get("sum", ""), group_by=form.get("group_by", ""))
+        response = await client.sum(token, request)
+        grouped = next((field for field in index.fields if field.path == request.group_by), None)
+        groups = [
+            ("" if grouped is None else value_text(group_value(grouped, group.value)), group.count, group.sum)
+            for group in response.groups
+        ]
+        return {"groups": groups, "has_invalid_rows": response.has_invalid_rows}
+
     @routes.get("/indexes")
     async def indexes(visit: SignedIn, table: str, name: str = "", page: str = "") -> Response:
         """With a name, the page queries that index."""
         form = {field: text for field, text in visit.request.query_params.items() if field not in paging.FIELDS}
         content: dict[str, Any] = {"indexes": [], "index": None, "problem": "", "needs_token": False}
+        content |= {"describe_type": _describe_type, "is_strict": is_strict, "is_summable": is_summable}
         status = 200
         try:
             content["indexes"] = listed = await client.indexes(visit.viewer.token, table)
@@ -43,20 +58,21 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
                     raise NotFound(f"Index {name[:80]!r} not found. It may have been dropped.")
                 content["index"] = selected.index
                 query = _parse_query(table, selected.index, form)
-                query.scan.page_token = paging.parse_page_token(page)
-                result = await client.query(visit.viewer.token, query)
-                content["rows"] = [_describe_match(table, selected.index, row) for row in result.entries]
-                first = link("indexes", **form)
-                content["pages"] = paging.page_links(first, visit.request.query_params, result.next_page_token)
                 content["invalid_rows"] = selected.invalid_rows
-                content["has_invalid_rows"] = result.has_invalid_rows
+                if not query.invalid and (form.get("sum") or form.get("group_by")):
+                    content |= await totals(visit.viewer.token, selected.index, query, form)
+                else:
+                    query.scan.page_token = paging.parse_page_token(page)
+                    result = await client.query(visit.viewer.token, query)
+                    content["rows"] = [_describe_match(table, selected.index, row) for row in result.entries]
+                    first = link("indexes", **form)
+                    content["pages"] = paging.page_links(first, visit.request.query_params, result.next_page_token)
+                    content["has_invalid_rows"] = result.has_invalid_rows
         except ServiceError as error:
             content |= {"problem": sentence(error), "needs_token": needs_token(visit.viewer, error)}
             status = error.http_status
         template = "index_query.html" if content["index"] else "indexes.html"
-        return visit.show(
-            template, status, table=table, form=form, describe_type=_describe_type, is_strict=is_strict, **content
-        )
+        return visit.show(template, status, table=table, form=form, **content)
 
 
 def _describe_match(table: str, index: IndexDefinition, row: KeyValue) -> dict[str, Any]:

@@ -1,7 +1,8 @@
 """`flotta.indexes.v1`: the coordinators manage indexes, and a query is a scan of positions instead of keys.
 
 The gateway checks the values of a query against the definition on its map, so clients need not cache definitions.
-One that knows the definition sends the range along, which lets the router take the query.
+One that knows the definition sends the range along, which lets the router take the query. For other clients, the
+router remembers the ranges that were computed here.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed,
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.indexes.definitions import check_index_name, has_extended_fields
 from flotta_cluster.indexes.queries import set_range
+from flotta_cluster.indexes.totals import Totals, totalled_fields
 from flotta_cluster.permissions import Right
 from flotta_cluster.shard_map import TableRoutes
 from flotta_proto.flotta import indexes_pb2 as pb
@@ -20,15 +22,19 @@ from flotta_proto.flotta.indexes_pb2_grpc import IndexesServicer, IndexesStub, I
 from flotta_proto.flotta.kv_pb2 import ScanResponse
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import Status
-from flotta_runtime.checks.requests import check_context
+from flotta_runtime.checks.requests import check_context, check_scan_options
 
 from flotta_gateway.core.index_positions import add_heads, extract
 from flotta_gateway.core.missing import MissingIndex
+from flotta_gateway.core.scans import ScanPage
 from flotta_gateway.core.text_queries import parse_query
+from flotta_gateway.core.totals import TotalsPlan, needs_one_instant
+from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import CoordinatorProxy, checked
-from flotta_gateway.faces.flotta.scans import page
-from flotta_gateway.scans.snapshots import TableSnapshots
+from flotta_gateway.faces.flotta.scans import node_request_of, page
+from flotta_gateway.scans.scanner import ScanSource
+from flotta_gateway.scans.sums import SumReader
 
 
 class FlottaIndexesService(CoordinatorProxy, IndexesServicer):
@@ -99,17 +105,20 @@ class IndexQueriesService(IndexQueriesServicer):
 
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
-        self._snapshots = TableSnapshots(gateway.routing, gateway.scanner)
+        self._snapshots = SumReader(gateway.routing, gateway.scanner)
 
     async def Query(self, request: pb.QueryRequest, context: Any) -> ScanResponse:
         table = checked(request.table or DEFAULT_TABLE)
         scan = request.scan
+        lacks_range = not request.HasField("range")
         try:
             index = await self._ready_index(table, request.index, self._gateway.deadline_ms(context))
             ranges = set_range(request, index, index.SerializeToString())
             source = self._snapshots.shards_of(request.snapshot) if request.HasField("snapshot") else None
         except ServiceError as error:
             return ScanResponse(status=self._gateway.refusal(error, context, table))
+        if lacks_range and source is None:
+            self._gateway.scanner.remember_range(request)
         needs_heads = request.wants_positions and bool(request.any_of)
         keys_only = scan.keys_only
         scan.keys_only = keys_only and not needs_heads
@@ -136,6 +145,43 @@ class IndexQueriesService(IndexQueriesServicer):
 
     async def QueryFrom(self, request: pb.QueryRequest, context: Any) -> ScanResponse:
         return await self.Query(request, context)
+
+    async def Sum(self, request: pb.SumRequest, context: Any) -> pb.SumResponse:
+        table = checked(request.query.table or DEFAULT_TABLE)
+        try:
+            return await self._sum(request, table, context)
+        except (ServiceError, RequestFailed) as error:
+            return pb.SumResponse(status=self._gateway.refusal(error, context, table))
+
+    async def _sum(self, request: pb.SumRequest, table: str, context: Any) -> pb.SumResponse:
+        gateway = self._gateway
+        query = request.query
+        deadline_ms = gateway.deadline_ms(context)
+        check_scan_options(query.scan)
+        index = await self._ready_index(table, query.index, deadline_ms)
+        definition = index.SerializeToString()
+        set_range(query, index, definition)
+        fields = totalled_fields(index, request)
+        template = node_request_of(query.scan)
+        options = (await self._readable_table(table, deadline_ms)).options
+        plan = TotalsPlan(query, index.id, fields, needs_one_instant=needs_one_instant(template, options))
+        caller = (query.scan.ctx.tenant_id, query.scan.ctx.principal)
+        client = context.peer()
+
+        async def read(source: ScanSource | None) -> ScanPage:
+            async with gateway.scanner.page(plan, template, caller, deadline_ms, table, source, client=client) as whole:
+                return whole
+
+        if query.HasField("snapshot"):
+            result = await read(self._snapshots.shards_of(query.snapshot))
+        else:
+            result = await self._snapshots.read(read, plan, table, deadline_ms, client)
+        return pb.SumResponse(
+            status=Status(code=Status.OK),
+            groups=(result.totals or Totals(fields)).groups(),
+            index_definition=definition,
+            has_invalid_rows=any(part.has_invalid_rows for part in result.parts),
+        )
 
     async def Extract(self, request: pb.ExtractRequest, context: Any) -> pb.ExtractResponse:
         table = checked(request.table or DEFAULT_TABLE)

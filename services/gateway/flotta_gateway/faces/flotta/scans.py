@@ -43,7 +43,7 @@ async def page(
         plan = PagePlan(request, settings.scan_rows_max, settings.scan_page_bytes_max, bounds, index_id)
         async with gateway.scanner.page(
             plan,
-            _node_request(request),
+            node_request_of(request),
             (request.ctx.tenant_id, request.ctx.principal),
             deadline_ms,
             table,
@@ -64,7 +64,7 @@ async def page(
         return ScanResponse(status=gateway.refusal(error, context, "" if source else table))
 
 
-def _node_request(request: ScanRequest) -> Operation:
+def node_request_of(request: ScanRequest) -> Operation:
     """The request to each shard, without its kind and range."""
     options = request.options
     node_request = Operation(
