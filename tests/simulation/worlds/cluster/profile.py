@@ -178,8 +178,13 @@ def _with_cross_shard(profile: ClusterProfile) -> ClusterProfile:
     return replace(profile, network=network, faults=faults, run_ms=run_ms, event_every_ms=3_000)
 
 
+def runs_transfers(profile: ClusterProfile) -> bool:
+    """A permanently lost node can take the quorum of a table that never had a leader: it would wait for ever."""
+    return profile.bank and "destroy" not in profile.events
+
+
 def has_bank(seed: int) -> bool:
-    return draw_cluster(seed).bank
+    return runs_transfers(draw_cluster(seed))
 
 
 def has_cross_shard(seed: int) -> bool:

@@ -19,7 +19,7 @@ _MIRRORS = ("mirror_writes", "mirrors_compared", "splits_mirrored", "promotions_
 _WATCHES = ("changes_watched", "splits_followed", "watches_compared")
 _SEED_FILTERS = {
     "mirrored": (draw_site, (*_WATCHES, "copies_refused", "cross_shard_commits", "lasting_faults")),
-    "bank": (has_bank, (*_MIRRORS, "cross_shard_commits")),
+    "bank": (has_bank, (*_MIRRORS, "cross_shard_commits", "nodes_destroyed")),
     "lasting-fault": (draw_lasting_fault, _MIRRORS),
     "watched-splits": (has_watched_splits, (*_MIRRORS, "copies_refused", "cross_shard_commits")),
     # `children_checked` needs a split while the default table is the only one, and these seeds create two more.

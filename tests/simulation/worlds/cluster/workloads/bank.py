@@ -21,6 +21,7 @@ from flotta_sim.clock import stream
 from flotta_sim.outsider import Outsider
 from flotta_sim.rpc import SimChannel
 
+from tests.simulation.worlds.cluster.profile import runs_transfers
 from tests.simulation.worlds.cluster.workloads.clears import ClearedRows
 from tests.simulation.worlds.cluster.workloads.clients import CODES
 
@@ -43,8 +44,7 @@ class BankClient:
         self._cluster = cluster
         self._outsider = outsider
         self._rng = stream(cluster.world.seed, "cluster/bank-client")
-        # A permanently lost node can take the quorum of a table that never had a leader: it would wait for ever.
-        self._stopped = not cluster.profile.bank or "destroy" in cluster.profile.events
+        self._stopped = not runs_transfers(cluster.profile)
         self._ids = 0
         self._done: set[bytes] = set()  # acknowledged
         self._refused: set[bytes] = set()  # certainly not done
