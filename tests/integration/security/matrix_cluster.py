@@ -150,7 +150,7 @@ class MatrixCluster:
         await self.call("Namespaces/CreateForLocks")  # otherwise the first caller creates it, even a refused one
         for name in CREDENTIALS:
             await self.call("Access/Create", name=name, digest=digest_of(CALLERS[name].secret))
-        await self.call("v1.Tables/Create", name=OPEN_TABLE)
+        await self.call("v1.Tables/CreateWithTags", name=OPEN_TABLE)
         await self._grant("anonymous", "none", scope="ALL_TABLES")
         await self._grant("anonymous", "none", scope="CLUSTER")
         await self._grant("anonymous", "write", table=OPEN_TABLE)

@@ -55,6 +55,8 @@ async def grpc_request(cluster: MatrixCluster, row: Row, caller: str) -> GrpcReq
         request = {"table": await cluster.table_with_dead_job(VALUE.decode()), "queue": "mail" if variant else ""}
     elif service.endswith("JobGroups"):
         request = {"table": await cluster.table_with_dead_job(VALUE.decode()), "queue": "mail"}
+    elif service == "flotta.jobs.v1.Jobs":
+        request = await _jobs(cluster, method, kind, variant)
     elif service == "flotta.tables.v1.Tables":
         request = await _tables(cluster, method, variant)
     elif service.startswith("flotta.indexes"):
@@ -129,6 +131,15 @@ async def _cross_shard(cluster: MatrixCluster, branch: str, step: str, *, only_r
     del txn[branch][0 : 2 if only_reads else 1]
     deciding = {"success": [{"put": {"key": cluster.unique().encode(), "value": VALUE}}]}
     return {"tables": [{"name": OPEN_TABLE, "txn": deciding}, {"name": TABLE, "txn": txn}]}
+
+
+async def _jobs(cluster: MatrixCluster, method: str, kind: list[str], variant: str) -> Fields:
+    """Either the queue's table or that of the steps is open, so a refusal is about the other one."""
+    new_job = {"table": OPEN_TABLE, "queue": "new", "group": "ann" if "group" in variant else ""}
+    if method == "Commit" and "queue" not in variant:
+        return {"jobs": [new_job], **await _cross_shard(cluster, *kind, only_reads=bool(variant))}
+    protected_job = new_job | {"table": await cluster.table_with_dead_job(VALUE.decode())}
+    return {"job": protected_job} if method == "Enqueue" else {"jobs": [new_job, protected_job]}
 
 
 async def _add_query(cluster: MatrixCluster, table: Fields, *, only_queries: bool) -> None:

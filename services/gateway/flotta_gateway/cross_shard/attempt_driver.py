@@ -109,7 +109,7 @@ class AttemptDriver:
         self._breaker = breaker
         self._random = random_bytes
         self._fences = fences
-        self._request = request
+        self.fingerprinted = request  # what the home knows retries by; it also has the idempotency key and answer
         self._request_id = request_id
         self._renewal: asyncio.TimerHandle | None = None
         self.in_doubt = False  # an attempt may have committed
@@ -158,7 +158,7 @@ class AttemptDriver:
         return attempt.native.result() == Outcome.COMMITTED
 
     def _encode_request(self) -> bytes:
-        return self._request.SerializeToString(deterministic=True)
+        return self.fingerprinted.SerializeToString(deterministic=True)
 
     def _new_identity(self, home: ShardPart, map_version: int) -> pb.Attempt:
         attempt_id = self._routing.clock.wall_ms().to_bytes(8, "big") + self._random()

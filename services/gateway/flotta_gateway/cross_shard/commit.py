@@ -110,11 +110,12 @@ class CrossShardCommits:
         *,
         is_counted: bool = False,
         locked_after_ms: int | None = None,
+        fingerprinted: CrossShardRequest | None = None,
     ) -> CrossShardResponse:
         """Commit, or raise a ServiceError or RequestFailed. Only TIMEOUT and INTERNAL leave the outcome open.
         `lost`: the router's attempt and its home, if that attempt may have committed. `is_counted`: the router has
         counted the request against the limits of its credential. `locked_after_ms`: the duration of the router's
-        attempt, if that met a lock."""
+        attempt, if that met a lock. `fingerprinted`: the request without what differs between its retries."""
         if lost is not None:
             request.retry_table_id = table_of(lost.shard_id)
         left_ms = max(0, deadline_ms - self._routing.clock.monotonic_ms())
@@ -124,6 +125,8 @@ class CrossShardCommits:
         commit.is_counted = is_counted
         if locked_after_ms is not None and not request.shared_shards and not request.ticket:
             commit.waits.note_lock(locked_after_ms)  # the others have a withdrawal or a reservation to end first
+        if fingerprinted is not None:
+            commit.attempts.fingerprinted = fingerprinted
         try:
             self._routing.admit((request.ctx.tenant_id, request.ctx.principal))
             if not self._can_attempt(request):

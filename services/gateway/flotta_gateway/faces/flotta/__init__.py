@@ -5,6 +5,7 @@
 - `flotta.tables.v1.Tables`: creating, listing and dropping tables.
 - `flotta.sizes.v1.TableSizes`: their sizes and request rates.
 - `flotta.indexes.v1`: their secondary indexes, and queries.
+- `flotta.jobs.v1.Jobs`: enqueues of clients without an SDK.
 - `flotta.queues.v1.Queues`: taking jobs from queues; `flotta.queues.v1.JobGroups`: the order of new jobs.
 - `flotta.watch.v1.Watches`: the changes of a table, as they happen.
 - `flotta.mirror.v1.Sources`: what gateways of other clusters need to mirror tables.
@@ -24,6 +25,7 @@ from flotta_gateway.faces.flotta.cross_shard import CrossShardService
 from flotta_gateway.faces.flotta.functions import FunctionHandlers
 from flotta_gateway.faces.flotta.indexes import FlottaIndexesService, IndexQueriesService
 from flotta_gateway.faces.flotta.job_groups import JobGroupHandlers
+from flotta_gateway.faces.flotta.jobs import JobsService
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.flotta.named_tables import FlottaTablesService
 from flotta_gateway.faces.flotta.queue_stats import QueueStatisticsService
@@ -44,6 +46,7 @@ def face(gateway: FaceContext) -> Face:
     functions = FunctionHandlers(gateway)
     queues = QueueHandlers(gateway)
     job_groups = JobGroupHandlers(gateway)
+    cross_shard = CrossShardService(gateway)
     return Face(
         services=(
             (add_KvServicer_to_server, kv, "flotta.kv.v1.Kv"),
@@ -54,7 +57,8 @@ def face(gateway: FaceContext) -> Face:
             service_of(FlottaIndexesService(gateway)),
             service_of(IndexQueriesService(gateway)),
             (txn_grpc.add_TransactionsServicer_to_server, transactions, "flotta.txn.v1.Transactions"),
-            service_of(CrossShardService(gateway)),
+            service_of(cross_shard),
+            service_of(JobsService(gateway, cross_shard.commits)),
             service_of(SnapshotsService(gateway)),
             service_of(RangesService(gateway)),
             (txn_grpc.add_FunctionsServicer_to_server, functions, "flotta.txn.v1.Functions"),

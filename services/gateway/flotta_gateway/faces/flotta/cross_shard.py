@@ -31,7 +31,7 @@ class CrossShardService(CrossShardServicer):
 
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
-        self._commits = CrossShardCommits(
+        self.commits = CrossShardCommits(
             gateway.routing, gateway.scanner, gateway.jitter, gateway.settings.value_bytes_max
         )
 
@@ -57,12 +57,12 @@ class CrossShardService(CrossShardServicer):
             return _turned_off(QUERIES_DISABLED if any(table.queries for table in request.tables) else DISABLED)
         try:
             if only_reserves:
-                return await self._commits.reserve(request, self._gateway.deadline_ms(context))
+                return await self.commits.reserve(request, self._gateway.deadline_ms(context))
             replies = [Reply.FromString(attempt.reply or b"") for attempt in router_attempts(context)]
             lost = next((reply for reply in replies if reply.code == Status.TIMEOUT), None)
             locked_after_ms = int(context.router_ms) if any(map(_has_met_lock, replies)) else None
             deadline_ms = self._gateway.deadline_ms(context)
-            return await self._commits.commit(
+            return await self.commits.commit(
                 request,
                 deadline_ms,
                 lost,
