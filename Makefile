@@ -54,6 +54,7 @@ docs: build ## generate the reference pages and the Helm values schema
 	$(PYTHON) scripts/gen_metrics_docs.py
 	$(PYTHON) scripts/gen_findings_docs.py
 	$(PYTHON) scripts/gen_route_docs.py
+	$(PYTHON) scripts/gen_grpc_docs.py
 	$(PYTHON) scripts/gen_chart_schema.py
 	cp deploy/prometheus/flotta.yml deploy/helm/flotta/alerts.yml
 

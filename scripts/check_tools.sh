@@ -26,6 +26,7 @@ if [ "${1:-}" = test-system ]; then
     need git "tests clone this checkout" "your package manager, e.g. apt-get install git"
     need patch "tests plant bugs with it" "your package manager, e.g. apt-get install patch"
     need go "for Go clients and tools" "your package manager, or https://go.dev/dl"
+    need npm "for the Node.js example" "your package manager, e.g. apt-get install npm; it needs Node.js 20 or later"
     if [ "$(id -u)" != 0 ]; then
         echo '`make test-system` needs root, for containers, mounts and firewall rules; `make test-full` does not' >&2
         missing=1

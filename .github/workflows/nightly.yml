@@ -74,9 +74,9 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # tests clone this checkout
-      - name: Install Go and micromamba
+      - name: Install Go, Node.js and micromamba
         run: |
-          "$CONDA/bin/conda" create --yes --quiet --prefix /opt/test-tools --override-channels --channel conda-forge go-nocgo micromamba
+          "$CONDA/bin/conda" create --yes --quiet --prefix /opt/test-tools --override-channels --channel conda-forge go-nocgo nodejs micromamba
       - name: make test-system, as root on Debian
         run: |
           docker run --rm --init --privileged --volume /var/lib/docker --volume /opt/test-tools:/opt/test-tools \

@@ -38,6 +38,9 @@ SOURCES = (
     "examples/shop/*.py",
     "examples/conduit/*.md",
     "examples/conduit/conduit/*.py",
+    "examples/grpc/*.md",
+    "examples/grpc/*.py",
+    "examples/grpc/*/main.*",
     "proto/primatomic/*",
 )
 """Pages, and files that pages link to."""

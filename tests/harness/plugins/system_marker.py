@@ -17,7 +17,7 @@ PROGRAMS = (
     "apt-get", "chromium", "curl", "docker", "docker-compose", "dockerd", "etcd", "faketime", "ghz", "go", "grpcurl",
     "h2load", "helm", "ip", "iptables", "k6", "kube-apiserver", "mkfs.ext4", "mmdebstrap", "mount", "openssl",
     "prometheus", "promtool", "redis-server", "setpriv", "systemd-analyze", "systemd-nspawn", "vegeta", "weed",
-    "xfs_io", "chromium-headless-shell", "git", "patch", "haproxy", "nginx", "nft", "wine",
+    "xfs_io", "chromium-headless-shell", "git", "patch", "haproxy", "nginx", "nft", "wine", "npm",
 )  # fmt: skip
 STAND_IN = '#!/bin/sh\necho "a test that runs ${0##*/} needs @pytest.mark.system" >&2\nexit 127\n'
 FOLDER = pytest.StashKey[str]()

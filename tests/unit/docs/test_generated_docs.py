@@ -29,6 +29,11 @@ def test_the_admin_routes_are_up_to_date() -> None:
     assert routes.PAGE.read_text("utf-8") == routes.page(), "run `make docs`"
 
 
+def test_the_grpc_reference_is_up_to_date() -> None:
+    grpc = script("gen_grpc_docs")
+    assert grpc.PAGE.read_text("utf-8") == grpc.page(), "run `make docs`"
+
+
 def test_the_api_references_are_up_to_date() -> None:
     api = script("gen_api_docs")
     for reference in api.REFERENCES:

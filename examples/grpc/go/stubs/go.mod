@@ -1,0 +1,3 @@
+module flotta
+
+go 1.24.0
