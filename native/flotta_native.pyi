@@ -928,6 +928,8 @@ class RpcPeer:
     """The client of a connection. All its calls share this object. A weak reference to it ends with the connection."""
 
     address: str  # "ipv4:127.0.0.1:1234", "ipv6:[::1]:1234" or "unix:"
+    # A line feed, and the verified certificate in Base64. The metadata of each call ends with it, as ":certificate".
+    certificate: str | None
 
 def chain_problem(cert_pem: bytes, ca_pem: bytes) -> str:
     """Why links that trust `ca_pem` refuse the signatures of a certificate chain, as the end of a sentence. Empty: no
@@ -937,10 +939,17 @@ def chain_problem(cert_pem: bytes, ca_pem: bytes) -> str:
 @final
 class ServerTls:
     """The certificate of a server, in PEM form. With `client_ca_pem`, clients must show a certificate that one of these
-    has signed. `optional`: clients may also connect without TLS, and so without a certificate."""
+    has signed. `optional`: clients may also connect without TLS, and so without a certificate.
+    `certificate_optional`: clients of TLS may also connect without a valid certificate."""
 
     def __new__(
-        cls, cert_pem: bytes, key_pem: bytes, client_ca_pem: bytes | None = None, *, optional: bool = False
+        cls,
+        cert_pem: bytes,
+        key_pem: bytes,
+        client_ca_pem: bytes | None = None,
+        *,
+        optional: bool = False,
+        certificate_optional: bool = False,
     ) -> ServerTls:
         """ValueError if a certificate or key cannot be used."""
     def replace(self, cert_pem: bytes, key_pem: bytes, client_ca_pem: bytes | None = None) -> None:

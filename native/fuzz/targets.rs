@@ -225,6 +225,7 @@ pub fn fast_path_requests(input: &[u8]) {
         "/flotta.kv.v2.Kv/Put",
         "/flotta.txn.v1.Transactions/Commit",
         "/flotta.kv.v2.Kv/GetAll",
+        "/kvdb.gateway.KvGateway/BatchGet",
     ];
     let Some((path, message)) = input.split_first() else { return };
     let Some(method) = Method::of(paths[usize::from(*path) % paths.len()]) else { return };

@@ -25,6 +25,7 @@ pub mod locks;
 pub mod memory;
 pub mod messages;
 pub mod metrics;
+mod optional_certificate;
 pub mod os;
 pub mod peer;
 pub mod proto;

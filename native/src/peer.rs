@@ -1,5 +1,7 @@
-//! The peer of a connection: its address as gRPC spells it.
+//! The peer of a connection: its address as gRPC spells it, and its certificate.
 
+use base64::engine::general_purpose::STANDARD;
+use base64::Engine;
 use std::net::SocketAddr;
 
 #[cfg_attr(
@@ -10,6 +12,9 @@ use std::net::SocketAddr;
 pub struct Peer {
     /// `ipv4:127.0.0.1:1234`, `ipv6:[::1]:1234` or `unix:`.
     pub address: String,
+    /// A line feed, and the verified certificate of a client in Base64. It stands in for a missing `authorization`
+    /// header. No header can contain a line feed, so no client can send this text.
+    pub certificate: Option<String>,
 }
 
 impl Peer {
@@ -17,11 +22,15 @@ impl Peer {
         // An IPv4 client of a socket for both families has an IPv4 address.
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
         let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
-        Peer { address: format!("{family}:{address}") }
+        Peer { address: format!("{family}:{address}"), certificate: None }
     }
 
     pub fn unix() -> Peer {
-        Peer { address: "unix:".to_owned() }
+        Peer { address: "unix:".to_owned(), certificate: None }
+    }
+
+    pub fn with_certificate(self, der: Option<&[u8]>) -> Peer {
+        Peer { certificate: der.map(|der| format!("\n{}", STANDARD.encode(der))), ..self }
     }
 
     /// The address without its family and port.

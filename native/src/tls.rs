@@ -5,10 +5,12 @@
 //! configuration that they began with.
 
 use crate::locks::lock;
+use crate::optional_certificate::AnyCertificate;
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::{ring, CryptoProvider};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::io;
@@ -52,52 +54,79 @@ fn pair_error(error: rustls::Error) -> String {
     }
 }
 
-fn server_config(cert: &[u8], key: &[u8], client_ca: Option<&[u8]>) -> Result<ServerConfig, String> {
+struct ServerSettings {
+    config: Arc<ServerConfig>,
+    /// `None`: clients are not asked for certificates.
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
+}
+
+fn server_settings(
+    cert: &[u8],
+    key: &[u8],
+    client_ca: Option<&[u8]>,
+    is_certificate_optional: bool,
+) -> Result<ServerSettings, String> {
     let builder = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
-    let builder = match client_ca {
+    let verifier = client_ca.map(client_verifier).transpose()?;
+    let builder = match verifier.clone() {
         None => builder.with_no_client_auth(),
-        Some(pem) => {
-            let roots = authorities("client_ca_pem", pem)?;
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
-            builder.with_client_cert_verifier(verifier.map_err(|error| error.to_string())?)
+        Some(verifier) if is_certificate_optional => {
+            builder.with_client_cert_verifier(Arc::new(AnyCertificate(verifier)))
         }
+        Some(verifier) => builder.with_client_cert_verifier(verifier),
     };
     let chain = certificates("cert_pem", cert)?;
     let mut config = builder.with_single_cert(chain, private_key(key)?).map_err(pair_error)?;
     config.alpn_protocols = vec![ALPN_GRPC.to_vec(), ALPN_LINK.to_vec()];
-    Ok(config)
+    Ok(ServerSettings { config: Arc::new(config), verifier })
+}
+
+fn client_verifier(ca: &[u8]) -> Result<Arc<dyn ClientCertVerifier>, String> {
+    let roots = authorities("client_ca_pem", ca)?;
+    WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(|error| error.to_string())
 }
 
 /// The certificate of a server, and the clients that it accepts.
 pub struct ServerTls {
-    config: Mutex<Arc<ServerConfig>>,
+    settings: Mutex<ServerSettings>,
     /// Whether clients may also connect without TLS, and so without a certificate.
     pub is_optional: bool,
+    /// Whether clients of TLS may also connect without a valid certificate.
+    is_certificate_optional: bool,
 }
 
 impl ServerTls {
-    /// `client_ca`: clients need a certificate that one of these authorities has signed. Err: the faulty
-    /// argument and its fault.
+    /// `client_ca`: the authorities that sign the certificates of clients. Err: the faulty argument and its fault.
     pub fn new(
         cert: &[u8],
         key: &[u8],
         client_ca: Option<&[u8]>,
         is_optional: bool,
+        is_certificate_optional: bool,
     ) -> Result<ServerTls, String> {
-        Ok(ServerTls { config: Mutex::new(Arc::new(server_config(cert, key, client_ca)?)), is_optional })
+        let settings = Mutex::new(server_settings(cert, key, client_ca, is_certificate_optional)?);
+        Ok(ServerTls { settings, is_optional, is_certificate_optional })
     }
 
     pub fn replace(&self, cert: &[u8], key: &[u8], client_ca: Option<&[u8]>) -> Result<(), String> {
-        let config = Arc::new(server_config(cert, key, client_ca)?);
-        *lock(&self.config) = config;
+        let settings = server_settings(cert, key, client_ca, self.is_certificate_optional)?;
+        *lock(&self.settings) = settings;
         Ok(())
     }
 
     pub async fn accept<T: AsyncRead + AsyncWrite + Unpin>(&self, io: T) -> io::Result<server::TlsStream<T>> {
-        let config = lock(&self.config).clone();
+        let config = lock(&self.settings).config.clone();
         TlsAcceptor::from(config).accept(io).await
+    }
+
+    /// The client's own certificate in DER form, if it is valid now, and one of the authorities has signed it.
+    pub fn verified_certificate<'a, T>(&self, stream: &'a server::TlsStream<T>) -> Option<&'a [u8]> {
+        let (own, intermediates) = stream.get_ref().1.peer_certificates()?.split_first()?;
+        let verifier = lock(&self.settings).verifier.clone()?;
+        verifier.verify_client_cert(own, intermediates, UnixTime::now()).ok()?;
+        Some(own.as_ref())
     }
 }
 

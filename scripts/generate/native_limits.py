@@ -19,6 +19,7 @@ LIMITS = {
     "flotta_cluster.indexes.values": {"INDEXED_BYTES_MAX": "usize"},
     "flotta_cluster.requests.request_checks": {"NAME_BYTES_MAX": "usize"},
     "flotta_cluster.requests.request_limits": {
+        "BATCH_GET_BYTES_MAX": "usize",
         "KEY_BYTES_MAX": "usize",
         "MESSAGE_BYTES_MAX": "usize",
         "POSITION_BYTES_MAX": "usize",

@@ -32,6 +32,7 @@ class Feature(enum.Enum):
     # `derives_grants` of finish_upgrade; `derived` of grants; `saved_limits` of tables
     DERIVED_GRANTS = 37, "implicit permissions"
     STORED_SIGN_OUTS = 37, "stored sign-outs"  # set_sign_outs
+    BOUND_CERTIFICATES = 37, "client certificates as credentials"  # bind_certificate, unbind_certificate
     REVISION_EPOCHS = 37, "revisions that a restore does not reuse"  # of the embedded database
     PRIVATE_MAP = 37, "a shard map that needs a permission"  # stores nothing; 0.10.0 reads it without a token
     SUMS = 37, "sums and group_by"  # stores nothing; a node of 0.10.0 would only count

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import re
 from typing import Final
 
 ANONYMOUS: Final = "anonymous"
@@ -10,6 +11,10 @@ ANONYMOUS: Final = "anonymous"
 ALL_TABLES: Final = "*"
 """Scope of a grant that covers all tables without a grant of their own, and creating tables."""
 CLUSTER: Final = "cluster"
+IDENTITY_CHARS_MAX: Final = 512
+COMMON_NAME_IDENTITY: Final = re.compile(r"CN=[^\x00-\x1f\x7f]+")
+URI_IDENTITY: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:[!-~]+")
+"""The two forms of a client certificate's identity. No text has both."""
 
 
 class Right(enum.IntEnum):

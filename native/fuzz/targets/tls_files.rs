@@ -17,7 +17,7 @@ pub fn check(input: &[u8]) {
 
 /// A process uses the same files as server and as client, so both must accept or refuse them. Errors name the file.
 fn check_files(cert: &[u8], key: &[u8], ca: &[u8]) {
-    let server_error = ServerTls::new(cert, key, Some(ca), false).err();
+    let server_error = ServerTls::new(cert, key, Some(ca), false, false).err();
     let client_error = ClientTls::new(ca, Some((cert, key)), None).err();
     let chain_error = problem(cert, ca).err();
     assert_eq!(server_error.is_some(), client_error.is_some());

@@ -7,8 +7,9 @@ use super::request::Kind;
 use super::routed_page::RoutedPage;
 use super::router::commits::Commit;
 use super::routes::Route;
-use crate::proto::{put_head, varint_len, PREFIX_BYTES};
-use crate::schema::batch_response;
+use crate::limits::BATCH_GET_BYTES_MAX;
+use crate::proto::{put_bytes, put_head, put_message, varint_len, Value, PREFIX_BYTES};
+use crate::schema::{batch_get_response, batch_response, code, status};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -57,6 +58,8 @@ impl Part {
 pub enum Work {
     Single,
     Batch,
+    /// KvDB's `BatchGet`.
+    BatchGet,
     Scan(Box<RoutedPage>),
     /// A transaction across shards. The job's `parts` are the requests of its present stage.
     Commit(Box<Commit>),
@@ -161,7 +164,16 @@ impl<T> Job<T> {
             bytes_max += reply.response_bytes_max(&part.key);
             replies.push(reply);
         }
-        if matches!(self.work, Work::Batch) && bytes_max > RESPONSE_BYTES_MAX {
+        if matches!(self.work, Work::BatchGet) {
+            bytes_max += self.parts.iter().map(|part| part.key.len()).sum::<usize>();
+            // results repeat their keys
+        }
+        let is_too_large = match self.work {
+            Work::Batch => bytes_max > RESPONSE_BYTES_MAX,
+            Work::BatchGet => bytes_max > BATCH_GET_BYTES_MAX,
+            _ => false,
+        };
+        if is_too_large {
             return None;
         }
         let mut out = Vec::with_capacity(bytes_max);
@@ -172,12 +184,23 @@ impl<T> Job<T> {
                 replies.first()?.put_into(&mut out, part.kind, &part.key, part.route.shard_count);
             }
             Work::Batch => put_batch_results(&mut out, &self.parts, &replies),
+            Work::BatchGet => put_batch_get_results(&mut out, &self.parts, &replies),
             Work::Scan(page) => page.put_response(&mut out, &replies)?,
             Work::Commit(_) => return None, // its attempt makes the response
         }
         let length = u32::try_from(out.len() - PREFIX_BYTES).ok()?;
         out[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
         Some((out.into(), replies.iter().map(Reply::is_done).collect()))
+    }
+}
+
+fn put_batch_get_results(out: &mut Vec<u8>, parts: &[Part], replies: &[Reply<'_>]) {
+    put_message(out, batch_get_response::STATUS, [(status::CODE, Value::Number(code::OK))]);
+    let mut result = Vec::new();
+    for (part, reply) in parts.iter().zip(replies) {
+        result.clear();
+        reply.put_batch_get_result(&mut result, &part.key);
+        put_bytes(out, batch_get_response::RESULTS, &result);
     }
 }
 

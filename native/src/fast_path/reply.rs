@@ -3,8 +3,11 @@
 use super::request::Kind;
 use crate::kv::scan::put_key_value;
 use crate::kv::stored::Head;
-use crate::proto::{put_message, put_number, Fields, Value};
-use crate::schema::{code, commit_response, get_response, key_response, reply, status, write_response};
+use crate::proto::{put_bytes, put_message, put_number, Fields, Value};
+use crate::schema::{
+    batch_get_outcome, batch_get_result, code, commit_response, get_response, key_response, reply, status,
+    write_response,
+};
 
 /// A `flotta.storage.v1.Reply` to a request that was done, or found no such key.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -68,13 +71,7 @@ impl<'a> Reply<'a> {
 
     /// Write the response to a request of this kind. `shard_count`: the number of shards of the table.
     pub fn put_into(&self, out: &mut Vec<u8>, kind: Kind, key: &[u8], shard_count: u64) {
-        let message = if self.is_done() { &b""[..] } else { self.message };
-        let status = [
-            (status::CODE, Value::Number(self.code)),
-            (status::MESSAGE, Value::Bytes(message)),
-            (status::SHARD_ID, Value::Bytes(self.shard_id)),
-        ];
-        put_message(out, key_response::STATUS, status);
+        self.put_status(out, key_response::STATUS);
         if is_commit(kind) {
             put_number(out, commit_response::SHARD_COUNT, shard_count);
             put_number(out, commit_response::TIME_MS, self.time_ms);
@@ -88,9 +85,8 @@ impl<'a> Reply<'a> {
         }
         put_number(out, key_response::SHARD_COUNT, shard_count);
         if kind == Kind::Get {
-            let [create_ms, update_ms, expire_ms] = self.times_ms;
-            let head = Head { version: self.version, create_ms, update_ms, expire_ms };
-            put_key_value(out, get_response::KV, key, self.value, &head, None);
+            self.put_row(out, get_response::KV, key);
+            put_number(out, get_response::APPLIED_VERSION, self.revision);
             put_number(out, key_response::REVISION, self.revision);
             put_number(out, get_response::GUARANTEE, self.guarantee);
         } else {
@@ -98,6 +94,33 @@ impl<'a> Reply<'a> {
             put_number(out, key_response::REVISION, self.revision);
             put_number(out, write_response::TIME_MS, self.time_ms);
         }
+    }
+
+    /// Write the reply to a get as the fields of a `kvdb.gateway.BatchGetResult`.
+    pub fn put_batch_get_result(&self, out: &mut Vec<u8>, key: &[u8]) {
+        put_bytes(out, batch_get_result::KEY, key);
+        self.put_status(out, batch_get_result::STATUS);
+        if self.is_done() {
+            self.put_row(out, batch_get_result::KV, key);
+            put_number(out, batch_get_result::APPLIED_VERSION, self.revision);
+        }
+        put_number(out, batch_get_result::OUTCOME, batch_get_outcome::COMPLETED);
+    }
+
+    fn put_status(&self, out: &mut Vec<u8>, field: u64) {
+        let message = if self.is_done() { &b""[..] } else { self.message };
+        let status = [
+            (status::CODE, Value::Number(self.code)),
+            (status::MESSAGE, Value::Bytes(message)),
+            (status::SHARD_ID, Value::Bytes(self.shard_id)),
+        ];
+        put_message(out, field, status);
+    }
+
+    fn put_row(&self, out: &mut Vec<u8>, field: u64, key: &[u8]) {
+        let [create_ms, update_ms, expire_ms] = self.times_ms;
+        let head = Head { version: self.version, create_ms, update_ms, expire_ms };
+        put_key_value(out, field, key, self.value, &head, None);
     }
 }
 
@@ -126,7 +149,7 @@ mod tests {
     fn get_returns_the_whole_row() {
         let reply = b"\x10\x01\x22\x05value\x28\x07\x30\x01\x38\x02\x52\x01s\x68\x09\x78\x01";
         let expected =
-            b"\x0a\x05\x08\x01\x22\x01s\xb0\x06\x08\x12\x12\x0a\x03key\x12\x05value\x18\x07\x20\x01\x28\x02\xa0\x06\x09\xa8\x06\x01";
+            b"\x0a\x05\x08\x01\x22\x01s\xb0\x06\x08\x12\x12\x0a\x03key\x12\x05value\x18\x07\x20\x01\x28\x02\x18\x09\xa0\x06\x09\xa8\x06\x01";
         assert_eq!(response(reply, Kind::Get), expected);
     }
 

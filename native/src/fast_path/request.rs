@@ -8,15 +8,17 @@ use super::fields;
 use super::options::{ReadOptions, WriteOptions};
 use super::refusal::{Checked, Rule};
 use super::txn_checks::check_txn;
-use crate::limits::KEY_BYTES_MAX;
+use crate::limits::{BATCH_GET_BYTES_MAX, KEY_BYTES_MAX};
 use crate::proto::{bytes_field_len, number_field_len, put_bytes, put_head, put_number, Fields};
 use crate::schema::{
-    batch_item, batch_request, delete_request, get_all, get_request, key_request, kind, operation,
+    batch_get, batch_item, batch_request, delete_request, get_all, get_request, key_request, kind, operation,
     operation_frame, put_request, rules_of, table_batch, table_get, txn_request, KindRules,
 };
 use std::collections::HashSet;
 
 pub const DEFAULT_TABLE: &str = "default";
+/// Enough for what the shortest result of a `BatchGet` has besides its key.
+const OUTCOME_BYTES: usize = 16;
 
 /// The numbers are those of `flotta.storage.v1.OperationKind`, and of the fields in a batch item.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -72,18 +74,31 @@ pub struct Method {
     pub(super) kind: Option<Kind>,
     /// The message begins with the name of a table.
     pub(super) names_table: bool,
+    pub(super) layout: Layout,
+}
+
+/// How a message holds its requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Layout {
+    /// One request, or a list of them for one table.
+    Plain,
     /// Each item of the batch is a get that names its table.
-    pub(super) spans_tables: bool,
+    NamedGets,
+    /// KvDB's `BatchGet`: keys that share their context and options.
+    Keys,
 }
 
 impl Method {
     pub fn of(path: &str) -> Option<Method> {
         let (kind, names_table) = match path.strip_prefix('/')?.split_once('/')? {
+            ("kvdb.gateway.KvGateway", "BatchGet") => {
+                return Some(Method { kind: None, names_table: false, layout: Layout::Keys });
+            }
             ("kvdb.gateway.KvGateway", name) => (Some(Kind::of_method(name)?), false),
             ("flotta.kv.v1.Kv", "Batch") => (None, false),
             ("flotta.kv.v1.Kv", "Scan") => (Some(Kind::Scan), false),
             ("flotta.kv.v2.Kv", "GetAll") => {
-                return Some(Method { kind: None, names_table: false, spans_tables: true });
+                return Some(Method { kind: None, names_table: false, layout: Layout::NamedGets });
             }
             ("flotta.kv.v2.Kv", "Batch") => (None, true),
             ("flotta.kv.v2.Kv", "Scan" | "ScanExtended" | "ScanFrom") => (Some(Kind::Scan), true),
@@ -97,7 +112,7 @@ impl Method {
             }
             _ => return None,
         };
-        Some(Method { kind, names_table, spans_tables: false })
+        Some(Method { kind, names_table, layout: Layout::Plain })
     }
 
     pub fn is_scan(self) -> bool {
@@ -146,8 +161,10 @@ pub fn read(method: Method, message: &[u8], limits: Limits) -> Option<Vec<Reques
     if method.kind == Some(Kind::Txn) {
         return Some(vec![read_commit(message, limits)?]);
     }
-    if method.spans_tables {
-        return read_get_all(message, limits);
+    match method.layout {
+        Layout::NamedGets => return read_get_all(message, limits),
+        Layout::Keys => return read_batch_get(message, limits),
+        Layout::Plain => (),
     }
     let mut table = None;
     let mut requests = Vec::with_capacity(1);
@@ -191,6 +208,32 @@ fn read_get_all(message: &[u8], limits: Limits) -> Option<Vec<Request<'_>>> {
         requests.push(Request { table, ..Request::for_router(Kind::Get, get, limits)? });
     }
     Some(requests)
+}
+
+/// Reads a `kvdb.gateway.BatchGetRequest`.
+fn read_batch_get(message: &[u8], limits: Limits) -> Option<Vec<Request<'_>>> {
+    let mut keys = Vec::new();
+    let mut context = None;
+    let mut options = None;
+    let mut head_only = false;
+    for field in Fields(message) {
+        match field? {
+            (batch_get::KEYS, key) if keys.len() < limits.items_max => keys.push(key.bytes()?),
+            (batch_get::CTX, value) if context.is_none() => context = Some(value.bytes()?),
+            (batch_get::OPTIONS, value) if options.is_none() => options = Some(value.bytes()?),
+            (batch_get::HEAD_ONLY, value) => head_only = value.number()? != 0,
+            _ => return None,
+        }
+    }
+    let Context { caller, trace, .. } = Context::checked(context.unwrap_or_default()).ok()?;
+    let read = ReadOptions::read(options.unwrap_or_default(), false).ok()?;
+    let shared = Request { table: DEFAULT_TABLE, head_only, caller, trace, read, ..Request::default() };
+    let fits = message.len() <= limits.batch_bytes_max
+        && message.len() + keys.len() * OUTCOME_BYTES <= BATCH_GET_BYTES_MAX;
+    if keys.is_empty() || !fits || !shared.has_simple_trace(limits) {
+        return None;
+    }
+    keys.into_iter().map(|key| check_key(key).ok().map(|()| Request { key, ..shared })).collect()
 }
 
 /// Reads a `flotta.txn.v1.CommitRequest`. The value of its request is the transaction.
@@ -260,10 +303,15 @@ pub fn check_key(key: &[u8]) -> Checked {
 }
 
 impl<'a> Request<'a> {
-    /// `None`: it is invalid, or Python has to make its span or shorten its trace.
+    /// `None`: it is invalid, or its trace needs Python.
     fn for_router(kind: Kind, message: &'a [u8], limits: Limits) -> Option<Request<'a>> {
         let request = Request::read(kind, message, limits.value_bytes_max).ok()?;
-        (request.trace.fits() && (!limits.has_spans || request.trace.parent.is_empty())).then_some(request)
+        request.has_simple_trace(limits).then_some(request)
+    }
+
+    /// False: Python has to make its span, or shorten its trace.
+    fn has_simple_trace(&self, limits: Limits) -> bool {
+        self.trace.fits() && (!limits.has_spans || self.trace.parent.is_empty())
     }
 
     /// Read a get, a put or a delete.
@@ -425,6 +473,21 @@ pub mod tests {
         assert!(!is_accepted(&[put(b"a"), get(b"b")]), "one may be repeated, and the other may not");
         assert!(!is_accepted(&[get(b"a"), get(b"b"), get(b"c"), get(b"d")]), "too many");
         assert!(!is_accepted(&[message(&[(4, b"")])]) && !is_accepted(&[vec![]]));
+    }
+
+    #[test]
+    fn keys_of_a_batch_get_share_their_options() {
+        let method = Method::of("/kvdb.gateway.KvGateway/BatchGet").unwrap();
+        let mut batch = message(&[(2, b"a"), (2, b"b"), (2, b"a"), (3, b"\x08\x02")]);
+        batch.extend_from_slice(b"\x20\x01");
+        let requests = read(method, &batch, LIMITS).unwrap();
+        assert_eq!(requests.iter().map(|get| get.key).collect::<Vec<_>>(), [b"a", b"b", b"a"]);
+        assert!(requests.iter().all(|get| get.head_only && get.read.any_replica()));
+        let key = (2, &b"key"[..]);
+        let invalid: [&[(u64, &[u8])]; 4] = [&[], &[key; 4], &[key, (2, b"")], &[key, (3, b"\x08\x03")]];
+        for fields in invalid {
+            assert_eq!(read(method, &message(fields), LIMITS), None, "{fields:?}");
+        }
     }
 
     #[test]

@@ -20,7 +20,7 @@ use super::quota::{Meter, Usage};
 use super::rates::Rates;
 use super::reply::Reply;
 pub use super::request::DEFAULT_TABLE;
-use super::request::{read, Kind, Limits, Method, Request};
+use super::request::{read, Kind, Layout, Limits, Method, Request};
 use super::routed_page::Pages;
 use super::routes::Table;
 use crate::proto::{number_in, Fields, Value, PREFIX_BYTES};
@@ -195,7 +195,11 @@ impl<T> Router<T> {
             self.counts.callers.add(request.caller);
         }
         self.bytes += bytes;
-        let work = if method.is_batch() { Work::Batch } else { Work::Single };
+        let work = match method.layout {
+            Layout::Keys => Work::BatchGet,
+            _ if method.is_batch() => Work::Batch,
+            _ => Work::Single,
+        };
         Some(Job {
             is_retryable,
             until_us: now_us + time_us,

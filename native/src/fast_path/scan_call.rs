@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn flows_differ_by_table_and_for_counts_but_not_by_page() {
-        let method = Method { kind: Some(Kind::Scan), names_table: true, spans_tables: false };
+        let method = Method::of("/flotta.kv.v2.Kv/Scan").unwrap();
         let call = |table: &[u8], count_only: bool, token: &[u8]| {
             let mut scan = Vec::new();
             put_number(&mut scan, scan_request::COUNT_ONLY, count_only.into());

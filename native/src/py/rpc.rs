@@ -36,7 +36,7 @@ fn remaining_ms(deadline: Option<Instant>, now: Instant) -> Option<f64> {
 
 fn unary_tuple<'py>(py: Python<'py>, unary: Unary, now: Instant) -> PyResult<Bound<'py, PyTuple>> {
     let message = PyBytes::new(py, &unary.message);
-    let metadata = metadata_tuple(py, unary.metadata)?;
+    let metadata = metadata_tuple(py, unary.metadata, &unary.conn.peer)?;
     let remaining_ms = remaining_ms(unary.deadline, now);
     let peer = peer_of(py, &unary.conn)?;
     match &unary.tried {
@@ -55,7 +55,7 @@ fn event_tuple<'py>(py: Python<'py>, event: StreamEvent, now: Instant) -> PyResu
             (EVENT_MESSAGE, call, method, PyBytes::new(py, &message)).into_pyobject(py)
         }
         StreamEventKind::Open(opening) => {
-            let metadata = metadata_tuple(py, opening.metadata)?;
+            let metadata = metadata_tuple(py, opening.metadata, &opening.conn.peer)?;
             let peer = peer_of(py, &opening.conn)?;
             let data = (metadata, remaining_ms(opening.deadline, now), peer);
             (EVENT_OPEN, call, method, data).into_pyobject(py)

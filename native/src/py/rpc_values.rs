@@ -17,11 +17,16 @@ fn text(bytes: &[u8]) -> String {
     }
 }
 
+/// The client's certificate comes last, under a name that no header can have.
 pub fn metadata_tuple<'py>(
     py: Python<'py>,
     metadata: Option<Metadata>,
+    peer: &Peer,
 ) -> PyResult<Option<Bound<'py, PyTuple>>> {
-    let Some(metadata) = metadata else { return Ok(None) };
+    if metadata.is_none() && peer.certificate.is_none() {
+        return Ok(None);
+    }
+    let metadata = metadata.unwrap_or_default();
     let mut pairs = Vec::with_capacity(metadata.len());
     for (name, value) in &metadata {
         let value = match value {
@@ -29,6 +34,9 @@ pub fn metadata_tuple<'py>(
             Value::Binary(bytes) => PyBytes::new(py, bytes).into_any(),
         };
         pairs.push((PyString::new(py, name.as_str()), value).into_pyobject(py)?);
+    }
+    if let Some(certificate) = &peer.certificate {
+        pairs.push((":certificate", certificate.as_str()).into_pyobject(py)?);
     }
     Ok(Some(PyTuple::new(py, pairs)?))
 }

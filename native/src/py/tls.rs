@@ -15,9 +15,15 @@ pub struct ServerTls {
 #[pymethods]
 impl ServerTls {
     #[new]
-    #[pyo3(signature = (cert_pem, key_pem, client_ca_pem=None, *, optional=false))]
-    fn new(cert_pem: &[u8], key_pem: &[u8], client_ca_pem: Option<&[u8]>, optional: bool) -> PyResult<Self> {
-        let made = tls::ServerTls::new(cert_pem, key_pem, client_ca_pem, optional);
+    #[pyo3(signature = (cert_pem, key_pem, client_ca_pem=None, *, optional=false, certificate_optional=false))]
+    fn new(
+        cert_pem: &[u8],
+        key_pem: &[u8],
+        client_ca_pem: Option<&[u8]>,
+        optional: bool,
+        certificate_optional: bool,
+    ) -> PyResult<Self> {
+        let made = tls::ServerTls::new(cert_pem, key_pem, client_ca_pem, optional, certificate_optional);
         Ok(ServerTls { tls: Arc::new(made.map_err(PyValueError::new_err)?) })
     }
 

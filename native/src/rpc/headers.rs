@@ -5,7 +5,7 @@ use super::status::{Status, INTERNAL, RESOURCE_EXHAUSTED, UNIMPLEMENTED};
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::Engine;
-use http::header::{HeaderMap, HeaderName, HeaderValue, CONTENT_TYPE};
+use http::header::{HeaderMap, HeaderName, HeaderValue, CONTENT_TYPE, USER_AGENT};
 use percent_encoding::{AsciiSet, CONTROLS};
 use std::time::Duration;
 
@@ -67,6 +67,15 @@ pub struct Head {
     pub metadata: Option<Metadata>,
     /// The size of all headers, also of those that are no metadata, as HTTP/2 counts it.
     pub metadata_bytes: usize,
+}
+
+impl Head {
+    /// Add the user agent to the metadata, for a method whose response depends on it.
+    pub fn add_user_agent(&mut self, headers: &HeaderMap) {
+        if let Some(agent) = headers.get(USER_AGENT) {
+            self.metadata.get_or_insert_default().push((USER_AGENT, Value::Text(agent.clone())));
+        }
+    }
 }
 
 /// A timeout has up to eight digits and a unit.

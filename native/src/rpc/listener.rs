@@ -253,6 +253,7 @@ async fn serve_tls(server: &Arc<Server>, tls: &ServerTls, socket: Socket, peer: 
     if stream.get_ref().1.alpn_protocol() == Some(ALPN_LINK) {
         serve_link(server, stream, None, peer).await;
     } else {
+        let peer = peer.with_certificate(tls.verified_certificate(&stream));
         serve_grpc(server, stream, peer).await;
     }
 }

@@ -72,7 +72,8 @@ impl RouterDriver {
         let call = unary.call;
         let method = unary.method as usize;
         let message = unary.message.clone();
-        let authorization = authorization.flatten().map(str::to_owned);
+        let authorization =
+            authorization.flatten().or(unary.conn.peer.certificate.as_deref()).map(str::to_owned);
         let arrival = Arrival {
             call,
             method,

@@ -39,6 +39,8 @@ use std::time::{Duration, Instant};
 
 /// Limit for refused calls whose rest is being read. Further ones are reset.
 const DRAINS_MAX: u64 = 1_000;
+/// Their codes depend on the user agent (`faces/kvdb.py`).
+const KVDB_WRITES: [&str; 2] = ["/kvdb.gateway.KvGateway/Put", "/kvdb.gateway.KvGateway/Delete"];
 /// As in `health_call.py`.
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 const BLOCKED_TRAILER: &str = "x-flotta-blocked";
@@ -384,7 +386,11 @@ impl Server {
         if let Some(cause) = watchdog::blockage().filter(|_| parts.uri.path() == HEALTH_CHECK) {
             return Err(Refusal::Blocked(cause));
         }
-        let head = parse_head(&parts.headers, self.options.metadata_bytes_max).map_err(Refusal::Status)?;
+        let mut head =
+            parse_head(&parts.headers, self.options.metadata_bytes_max).map_err(Refusal::Status)?;
+        if KVDB_WRITES.contains(&parts.uri.path()) {
+            head.add_user_agent(&parts.headers);
+        }
         // Only a client that does not read its own replies is refused for unread replies.
         let share = self.options.reply_bytes_max / 8;
         let unwritten_bytes = conn.share.unwritten_bytes();

@@ -27,6 +27,7 @@ from flotta_runtime.process.log_sync_metrics import LogSyncMetrics
 from flotta_runtime.readiness import follow_readiness
 from flotta_runtime.rpc.server import GrpcService, service_of
 from flotta_runtime.security import exposure
+from flotta_runtime.security.loopback import is_exposed
 from flotta_runtime.security.method_access import Access
 from flotta_runtime.security.token_file_watch import TokenFileWatch
 from flotta_runtime.stats.log_disk import LogDiskStats
@@ -61,6 +62,7 @@ from flotta_coordinator.core.recovery.coordinator_transitions import is_founder
 from flotta_coordinator.group import GROUP
 from flotta_coordinator.group_skip import GroupSkip, draw_skip
 from flotta_coordinator.known_roster import KnownRoster
+from flotta_coordinator.kvdb_admins import COORDINATOR_RULES
 from flotta_coordinator.leader_findings import leader_findings
 from flotta_coordinator.leadership import Leadership
 from flotta_coordinator.map_streams import Watchers
@@ -171,6 +173,7 @@ class CoordinatorApp:
             self._level,
             Access(*options.tokens).accepts,
             checker=self.checker,
+            may_be_open=self._tls is None and (settings.allow_anonymous or not is_exposed(settings.listen)),
         )
         self._recorder = StatsRecorder(clock)
         self._recovery = QuorumRecovery(self.member, self.node.dial, lambda: self.node.directory.identity)
@@ -189,7 +192,9 @@ class CoordinatorApp:
             waiting = tuple(
                 name for _, servicer, name in services if not isinstance(servicer, recovery_service.RecoveryService)
             )
-            server = await self.node.listen(services, self.settings.listen, waiting=waiting, metrics=self.metrics)
+            server = await self.node.listen(
+                services, self.settings.listen, waiting=waiting, rules=COORDINATOR_RULES, metrics=self.metrics
+            )
             http_tls = self._tls if self.settings.http_tls else None
             http_listen = self.settings.http_address(server.port)
             access = self.settings.metrics_access(http_listen)

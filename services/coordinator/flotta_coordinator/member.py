@@ -23,6 +23,7 @@ from flotta_cluster.errors import (
     PreconditionFailed,
     ServiceError,
     Timeout,
+    Unauthenticated,
     Unavailable,
 )
 from flotta_cluster.grpc_errors import LEADER_HINT
@@ -33,12 +34,14 @@ from flotta_replica.node.forwarding import Forwarder, is_forwarded
 from flotta_replica.node.group import ReplicatedGroup, Role
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.server import described
+from flotta_runtime.security.client_certificates import identity_of, is_certificate
 from flotta_runtime.security.credentials import Metadata, authorization_of, digest_in
+from flotta_runtime.security.method_access import BAD_TOKEN_TEXT
 from flotta_runtime.security.requested_by import REQUESTED_BY, author_of
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from flotta_coordinator import wire
+from flotta_coordinator import kvdb_admins, wire
 from flotta_coordinator.core.health import map_readers
 from flotta_coordinator.core.health.failure_detector import ReportedNotice
 from flotta_coordinator.core.health.process_runs import ProcessRuns
@@ -75,10 +78,10 @@ def at_leader(*, reads: bool = False, check: Callable[[Any], None] | None = None
             if check is not None:
                 member.require_reader(context)
                 check(request)
-            REQUESTED_BY.set(author_of(context.invocation_metadata()))
             _, service = described(self)
             reply: type[Any] = GetMessageClass(service.methods_by_name[method.__name__].output_type)
             path = f"/{service.full_name}/{method.__name__}"
+            REQUESTED_BY.set(await member.authorize(path, context))
             local = partial(method, self, request, context)
             return await member.at_leader(path, request, reply, context, local, reads=reads)
 
@@ -120,6 +123,7 @@ class CoordinatorMember:
     runs: ProcessRuns = field(default_factory=ProcessRuns)
     checker: SelfChecker | None = None  # the simulator has none
     stored_levels: DirectoryLevels = field(default_factory=DirectoryLevels)
+    may_be_open: bool = False  # it has no TLS, and listens on loopback or has `allow_anonymous`
 
     async def at_leader(
         self,
@@ -161,10 +165,25 @@ class CoordinatorMember:
         metadata = context.invocation_metadata()
         if self.has_internal_token(metadata):
             return None
-        presented = authorization_of(metadata)
-        digest = None if presented is None else digest_in(presented)
-        now_ms = max(self.clock.wall_ms(), self.store.group_time_ms())
-        return map_readers.refusal_of(self.store.state(), digest, now_ms)
+        digest, identity = _proof_in(metadata)
+        return map_readers.refusal_of(self.store.state(), digest, self._token_time_ms(), identity)
+
+    async def authorize(self, path: str, context: Context) -> str:
+        """The author of a call. Raises an error if it is one of `kvdb_admins`, and the caller may not make it."""
+        metadata = context.invocation_metadata()
+        if path not in kvdb_admins.ADMIN_PATHS or self.has_internal_token(metadata):
+            return author_of(metadata)
+        digest, identity = _proof_in(metadata)
+        if digest is not None or identity:
+            state = await self.fresh(context)
+            return kvdb_admins.author_of_admin(map_readers.holder_of(state, digest, identity, self._token_time_ms()))
+        is_bootstrap = self.may_be_open and kvdb_admins.claims_bootstrap(path, metadata)
+        if is_bootstrap and kvdb_admins.is_open(await self.fresh(context)):
+            return ""
+        raise Unauthenticated(BAD_TOKEN_TEXT)
+
+    def _token_time_ms(self) -> int:
+        return max(self.clock.wall_ms(), self.store.group_time_ms())
 
     def require_reader(self, context: Context) -> None:
         """For the methods that do not need the internal token. `at_leader` calls it for its own."""
@@ -228,6 +247,14 @@ class TableCreatingService(MemberService):
     def __init__(self, member: CoordinatorMember, replicas: int) -> None:
         super().__init__(member)
         self._replicas = replicas
+
+
+def _proof_in(metadata: Metadata | None) -> tuple[str | None, str]:
+    """The digest of the caller's token, or else the identity of its certificate."""
+    presented = authorization_of(metadata)
+    if presented is None:
+        return None, ""
+    return (None, identity_of(presented)) if is_certificate(presented) else (digest_in(presented), "")
 
 
 def time_left_ms(context: Context) -> int:

@@ -14,7 +14,7 @@ from typing import Any, ClassVar, Final, NamedTuple, NoReturn
 from flotta_cluster.errors import InvalidArgument, ServiceError, Timeout
 from flotta_runtime.errors import InvariantError
 from flotta_runtime.rpc.malformed import malformed_reason
-from flotta_runtime.rpc.turn_service import NativeAttempt, Replier, TurnCall
+from flotta_runtime.rpc.turn_service import CallMetadata, NativeAttempt, Replier, TurnCall
 from flotta_runtime.security.credentials import authorization_of
 from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.message import DecodeError, Message
@@ -74,6 +74,13 @@ class NativeHandlers:
         request that is refused as a whole."""
         raise NotImplementedError
 
+    def adapt(self, calls: Sequence[GatewayCall], metadata: CallMetadata | None) -> None:
+        """Fit the calls of a request to its metadata, before they begin."""
+
+    def refuse(self, method: int, error: ServiceError, replier: Replier, number: int) -> None:
+        """Answer a request that is refused as a whole."""
+        replier.fail(number, error)
+
     def take(self, calls: Sequence[TurnCall], replier: Replier) -> None:
         gateway = self._gateway
         opened = self._open
@@ -102,11 +109,12 @@ class NativeHandlers:
                 if attempts:  # the router has sent what is refused here, and some of it may have been done
                     error = Timeout(f"the request was refused, but may already have been applied: {error.message}")
                 gateway.dispatcher.record_refusal(error, peer.address, presented)
-                replier.fail(number, error)
+                self.refuse(method, error, replier, number)
                 continue
             if not made:
                 replier.reply(number, b"")
                 continue
+            self.adapt(made, metadata)
             park = partial(replier.park, number)
             for call in made:  # always, because permissions may become enforced before the calls are answered
                 call.presented = presented

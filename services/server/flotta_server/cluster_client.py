@@ -99,6 +99,10 @@ class ClusterClient:
             await self._call(lambda channel: AccessStub(channel).Create, create)
         await self._grant_everywhere(OPERATOR, access_pb2.ADMIN)
 
+    async def bind_certificate(self, name: str, identity: str) -> None:
+        request = access_pb2.BindRequest(name=name, identity=identity, by=AUTHOR)
+        await self._call(lambda channel: AccessStub(channel).Bind, request)
+
     async def revoke_anonymous(self) -> None:
         await self._grant_everywhere(ANONYMOUS, access_pb2.NONE)
 

@@ -298,6 +298,30 @@ def rotate(
     print(json.dumps({"host": rotation.host, "step": step, "message": message}, indent=2) if json_ else message)
 
 
+@group.command()
+def certificate(
+    name: Annotated[str, Argument(metavar="NAME", help="The credential.")],
+    out: Annotated[str, Option("--out", metavar="FILE", help="A new file for the certificate and its key.")],
+    data: Data = DATA_DEFAULT,
+    timeout: Timeout = "1m",
+    json_: Json = False,
+) -> None:
+    """Issue a client certificate for a credential.
+
+    A client that presents it needs no token. It is valid for a year, or until you unbind its identity.
+
+    Examples:
+        flotta server certificate billing --out billing.pem
+    """
+    timeout_ms = duration_ms(timeout, "--timeout")
+    with _importing_server():
+        from flotta_server.certificates.clients import issue_and_bind
+        from flotta_server.data_directory import DataDirectory
+    identity = _run_within(timeout_ms, issue_and_bind(DataDirectory(_path(data, "--data")), name, _path(out, "--out")))
+    message = f"{out} is a certificate of {name}, with the identity {identity}"
+    print(json.dumps({"name": name, "identity": identity, "message": message}, indent=2) if json_ else message)
+
+
 def _run_within(timeout_ms: int, work: Awaitable[T]) -> T:
     import asyncio
 

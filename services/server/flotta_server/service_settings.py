@@ -185,6 +185,8 @@ class ServiceSettings:
         values: Values = {"listen": machine.listen_address(getattr(machine.ports, service))}
         if service == "storage" and machine.archive:
             values["history_disk_bytes"] = HISTORY_DISK_BYTES
+        if service in ("coordinator", "gateway"):
+            values["tls_credential_ca_file"] = self._directory.tls_files(machine).ca_file
         if service != "admin":
             values["http_tls"] = False  # so that the service does not warn about the default
         else:

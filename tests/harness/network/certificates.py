@@ -116,10 +116,14 @@ def _common_name(name: str) -> x509.Name:
 
 
 def _alternative_name(text: str) -> x509.GeneralName:
-    """Parses OpenSSL's notation: `DNS:localhost` or `IP:127.0.0.1`."""
+    """Parses OpenSSL's notation: `DNS:localhost`, `IP:127.0.0.1`, `URI:urn:app` or `email:app@example.org`."""
     kind, _, value = text.strip().partition(":")
     if kind == "DNS":
         return x509.DNSName(value)
     if kind == "IP":
         return x509.IPAddress(ip_address(value))
-    raise ValueError(f"{text!r} starts with neither DNS: nor IP:")
+    if kind == "URI":
+        return x509.UniformResourceIdentifier(value)
+    if kind == "email":
+        return x509.RFC822Name(value)
+    raise ValueError(f"{text!r} is of no known kind")

@@ -81,6 +81,7 @@ NEUTRAL = """
     before job jobs persist return_errors where
     address admin after any_client arguments at atomic attempts_max backoff_ms backoff_ms_max by by_alias bytes_ ca_file
     catch_up catch_up_ms cert_file client_ca_file columns concurrency config consistency coordinator coordinators
+    credential_ca_file
     decimal_mark dedup_ms default delay delay_ms directory encoding endpoint error everything exist_ok file
     first_row format_ gateway gone group grow has_crashed header_line idempotent_writes idle_ms if_absent ignore_case
     is_list job_group jwt_token keep key key_file keys leader_zone lease_ms max_staleness_ms missing_ok more nulls
@@ -108,6 +109,7 @@ ADDRESSES = ("gateway", "admin", "coordinators", "address", "add")  # of command
 NOT_RUN = {
     "dev": "data host gateway_port admin_port regatta_port shards",
     "server": "join data host extra_name port archive shards tls_cert tls_key tls_ca zone log_level log_format",
+    "server certificate": "name out data timeout",
     "server check": "data host port timeout",
     "server settings": "data timeout",
     "server rotate": "step secrets data timeout",
@@ -331,6 +333,8 @@ COMMANDS = f"""
     0 | credential grant name=app right=read table_name=rows
     0 | credential revoke name=app table_name=rows
     0 | credential rotate name=app
+    0 | credential bind name=app identity=urn:app
+    1 | credential unbind name=app identity=urn:missing
     1 | credential drop name=missing
     0 | credential log
     0 | console

@@ -79,7 +79,7 @@ async def test_acknowledged_puts_survive_node_failures(replicated: WholeCluster)
             before = len(acknowledged)
             await until(lambda: has_new_writes(acknowledged, max(before, 50)))
             stop.set()
-        assert set(refused) <= {"TIMEOUT"}, refused
+        assert set(refused) <= {"WRITE_OUTCOME_UNKNOWN"}, refused
         assert len(acknowledged) > 50
         for key, value in acknowledged.items():
             assert (await stub.Get(GetRequest(key=key), timeout=10)).kv.value == value, key

@@ -20,6 +20,7 @@ from tests.harness.waiting import until
 
 Start = Callable[..., Awaitable[tuple[Any, Any]]]
 KEY = b"k"
+UNKNOWN = Status.WRITE_OUTCOME_UNKNOWN
 SHARD = f"shard-{shard_index(KEY, 4)}"
 
 
@@ -65,8 +66,8 @@ async def test_circular_leader_hints_stop_at_the_deadline(cluster: FakeCluster, 
 
     leader.fault, other.fault = to(other), to(leader)
     answer = await stub.Put(put())
-    # TIMEOUT only if the last attempt was on its way when the time was up.
-    assert answer.status.code in (Status.NOT_LEADER, Status.TIMEOUT)
+    # Unknown only if the last attempt was on its way when the time was up.
+    assert answer.status.code in (Status.NOT_LEADER, UNKNOWN)
     assert answer.status.leader_hint in (leader.address, other.address)
     assert answer.status.shard_id == SHARD
     assert 4 <= len(leader.seen) + len(other.seen) <= 40  # it tried, with pauses
@@ -125,7 +126,7 @@ async def test_a_write_in_doubt_is_never_sent_twice(cluster: FakeCluster, start_
     leader = cluster.leader_of(SHARD)
     leader.fault = lambda _op: fault
     answer = await stub.Put(put())
-    assert answer.status.code == Status.TIMEOUT
+    assert answer.status.code == UNKNOWN
     assert "may have happened" in answer.status.message
     assert len(leader.seen) == 1
     assert not any(node.seen for node in others(cluster))
@@ -136,7 +137,7 @@ async def test_write_that_times_out_at_the_node_is_never_resent(cluster: FakeClu
     leader = cluster.leader_of(SHARD)
     leader.fault = lambda _op: sp.Reply(code=Status.TIMEOUT, message="no quorum in time", shard_id=SHARD)
     answer = await stub.Put(put())
-    assert (answer.status.code, answer.status.message) == (Status.TIMEOUT, "no quorum in time")
+    assert (answer.status.code, answer.status.message) == (UNKNOWN, "no quorum in time")
     assert sum(len(node.seen) for node in cluster.nodes) == 1
 
 
@@ -219,9 +220,9 @@ async def test_the_clients_deadline_holds_against_a_silent_node(cluster: FakeClu
     leader = cluster.leader_of(SHARD)
     leader.seen.clear()
     leader.fault = lambda _op: "drop"
-    for request in (stub.Put(put(), timeout=0.4), stub.Get(get(), timeout=0.4)):
+    for request, code in ((stub.Put(put(), timeout=0.4), UNKNOWN), (stub.Get(get(), timeout=0.4), Status.TIMEOUT)):
         try:
-            assert (await request).status.code == Status.TIMEOUT
+            assert (await request).status.code == code
         except grpc.aio.AioRpcError as error:  # on a busy machine the client's own timer may be the first
             assert error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
     await until(lambda: gateway.core.dispatcher.calls_open == 0)
@@ -233,7 +234,7 @@ async def test_a_timeout_says_whether_something_may_have_happened(cluster: FakeC
     await stub.Put(put(), timeout=20)  # everybody is connected
     cluster.leader_of(SHARD).fault = lambda _op: "drop"
     write, read = await stub.Put(put()), await stub.Get(get())
-    assert (write.status.code, read.status.code) == (Status.TIMEOUT, Status.TIMEOUT)
+    assert (write.status.code, read.status.code) == (UNKNOWN, Status.TIMEOUT)
     assert "may have happened" in write.status.message
     assert "may have happened" not in read.status.message
 
@@ -247,7 +248,7 @@ async def test_unanswered_read_is_retried(cluster: FakeCluster, start_gateway: S
     leader.fault = first_time("drop")
     assert (await stub.Put(put("id-1"))).status.code == Status.OK
     leader.fault = first_time("drop")
-    assert (await stub.Put(put())).status.code == Status.TIMEOUT
+    assert (await stub.Put(put())).status.code == UNKNOWN
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
@@ -340,7 +341,7 @@ async def test_overload_is_refused_early(cluster: FakeCluster, start_gateway: St
     cluster.leader_of(SHARD).fault = lambda _op: "drop"
     answers = await asyncio.gather(*(stub.Put(put()) for _ in range(20)))
     codes = [answer.status.code for answer in answers]
-    assert codes.count(Status.TIMEOUT) == 5
+    assert codes.count(UNKNOWN) == 5
     assert codes.count(Status.RATE_LIMITED) == 15
     assert all(a.status.retry_after_ms > 0 for a in answers if a.status.code == Status.RATE_LIMITED)
     assert gateway.core.dispatcher.calls_open == 0
@@ -353,7 +354,7 @@ async def test_pending_bytes_are_bounded(cluster: FakeCluster, start_gateway: St
     cluster.leader_of(SHARD).fault = lambda _op: "drop"
     big = gw.PutRequest(key=KEY, value=b"x" * 6_000)
     answers = await asyncio.gather(*(stub.Put(big) for _ in range(3)))
-    assert sorted(answer.status.code for answer in answers) == [Status.RATE_LIMITED] * 2 + [Status.TIMEOUT]
+    assert sorted(answer.status.code for answer in answers) == [Status.RATE_LIMITED] * 2 + [UNKNOWN]
 
 
 async def test_client_cancellation_frees_its_request(cluster: FakeCluster, start_gateway: Start) -> None:
@@ -377,7 +378,7 @@ async def test_pings_detect_a_half_open_connection(cluster: FakeCluster, start_g
         assert (await stub.Put(put())).status.code == Status.OK
         proxy.stall()
         answer = await stub.Put(put())
-        assert answer.status.code == Status.TIMEOUT
+        assert answer.status.code == UNKNOWN
         assert "may have happened" in answer.status.message
         assert "deadline" not in answer.status.message  # the ping noticed, not the request's clock
         assert sum(link.is_up for link in gateway.core.links.links()) == 2

@@ -100,8 +100,8 @@ async def test_gateway_fails_clearly_if_no_node_supports_links(
         cluster.move_leader(SHARD, second)
         for _ in range(3):
             answer = await stub.Put(put())
-            # TIMEOUT: the last try was under way, which is likely on a busy machine.
-            assert answer.status.code in (Status.UNAVAILABLE, Status.NOT_LEADER, Status.TIMEOUT)
+            # Unknown: the last try was under way, which is likely on a busy machine.
+            assert answer.status.code in (Status.UNAVAILABLE, Status.NOT_LEADER, Status.WRITE_OUTCOME_UNKNOWN)
         cluster.move_leader(SHARD, first)
         assert (await stub.Put(put())).status.code == Status.OK
     finally:

@@ -100,11 +100,21 @@ async def _key_request(cluster: MatrixCluster, table: str, kind: str) -> Fields:
     return {"key": ROW if kind == "get" else await cluster.new_row(table)}
 
 
+async def new_binding(cluster: MatrixCluster, *, is_bound: bool) -> Fields:
+    """A new credential, and the identity of a certificate."""
+    fields = {"name": await cluster.new_credential(), "identity": f"CN={cluster.unique()}"}
+    if is_bound:
+        await cluster.call("Access/Bind", **fields)
+    return fields
+
+
 async def _keys(cluster: MatrixCluster, service: str, method: str, kind: list[str]) -> Fields:
     table = TABLE if service == "flotta.kv.v2.Kv" else "default"
     if method == "Batch":  # the first item must not decide for the others
         fields = {"items": [{"get": {"key": ABSENT}}, {kind[1]: await _key_request(cluster, table, kind[1])}]}
         return fields if table == "default" else {"table": table, **fields}
+    if method == "BatchGet":
+        return {"keys": [ABSENT, ROW]}
     if method == "GetAll":  # nor the first table
         return {"items": [{"table": OPEN_TABLE, "get": {"key": ABSENT}}, {"table": TABLE, "get": {"key": ROW}}]}
     method = method.removesuffix("Extended").removesuffix("From")
@@ -461,6 +471,8 @@ async def _coordinator(cluster: MatrixCluster, method: str) -> Fields:
                 "Rotate": {"digest": f"{cluster.number():064x}"},
             }
             return {"name": await cluster.new_credential(), **more.get(name, {})}
+        case "Access", "Bind" | "Unbind" as name:
+            return await new_binding(cluster, is_bound=name == "Unbind")
         case "Sizes", "Report":
             return {"node_id": "node-1", "store_id": "another"}
         case "Namespaces", "Create":

@@ -10,6 +10,7 @@ from flotta_cluster.queue_rows import QueueKeys
 from flotta_cluster.queues.limits import LimitKeys
 
 from tests.integration.security.matrix_cluster import DEAD_JOB, NOT_HERE, ROW, TABLE, VALUE, MatrixCluster
+from tests.integration.security.matrix_grpc_requests import new_binding
 from tests.integration.security.matrix_table import Row
 
 OWN_SECRET = "the caller's own secret"
@@ -89,6 +90,9 @@ async def _change(cluster: MatrixCluster, method: str, path: str) -> tuple[dict[
             return {"table": await cluster.new_table()}, None
         case ["tables", "<table>", "shards"]:
             return {"table": await cluster.new_table()}, {"num_shards": 2}
+        case ["credentials", "<name>", "bind" | "unbind" as action]:
+            binding = await new_binding(cluster, is_bound=action == "unbind")
+            return {"name": binding["name"]}, {"identity": binding["identity"]}
         case ["credentials", "<name>", *rest]:
             body = {"table": TABLE, "right": "admin"} if rest == ["grants"] else {} if rest else None
             return {"name": await cluster.new_credential()}, body
@@ -116,6 +120,7 @@ async def _change(cluster: MatrixCluster, method: str, path: str) -> tuple[dict[
         "replication-factors": one_replica,
         "cluster/replication-factor": one_replica,
         "tables/<table>/replication-factor": one_replica,
+        "shards/resolve-key": {"key_base64": "aw=="},
         "shards/<shard_id>/replicas": ["node-1"],
         "shards/<shard_id>/leader": "node-1",
         "shards/<shard_id>/move": {"from_node_id": "node-1", "to_node_id": "node-2"},

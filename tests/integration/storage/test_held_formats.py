@@ -120,6 +120,9 @@ async def work(sites, name, *, is_finished=False):
     site = rome if is_finished else sites.paris  # only the first grant to `anonymous` stores its initial permissions
     grant = {"table": name, "right": "admin"}
     (await site.web.post("/admin/credentials/anonymous/grants", json=grant)).raise_for_status()
+    (await rome.web.post("/admin/credentials", json={"name": name})).raise_for_status()
+    bound = await rome.web.post(f"/admin/credentials/{name}/bind", json={"identity": f"CN={name}"})
+    assert bound.is_success == is_finished, bound.text
     restore = Txn(success=[{"restore": {"key": b"restored", "value": b"{}", "create_time_ms": 1}}])
     async with grpc.aio.insecure_channel(f"127.0.0.1:{rome.gateway.port}") as channel:
         restored = await TransactionsStub(channel).Commit(CommitRequest(table=f"{name}-copy", txn=restore))

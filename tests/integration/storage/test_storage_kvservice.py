@@ -57,6 +57,20 @@ async def test_get_set_delete_ping(cluster: Cluster) -> None:
     assert (await leader.Delete(kv.DeleteRequest(key=b"empty"), metadata=METADATA)).success is False
 
 
+async def test_head_has_the_applied_version_and_no_value(cluster: Cluster) -> None:
+    await cluster.open(1)
+    stub = cluster.kv("node-1")
+    await until(lambda: stub.Ping(kv.PingRequest()), retry_on=(grpc.aio.AioRpcError,))
+    early = await refused(stub.Set(kv.KeyValueRequest(key=b"k"), metadata=METADATA))
+    assert (early.code(), trailers(early)["x-write-outcome"]) == (grpc.StatusCode.UNAVAILABLE, "not-applied")
+    await cluster.create_shards(1, ("node-1",))
+    await leader_set(cluster, b"k", b"value")
+    await leader_set(cluster, b"later", b"value")
+    head = await stub.Get(kv.KeyRequest(key=b"k", head_only=True), metadata=METADATA)
+    assert (head.found, head.value) == (True, b"")
+    assert head.applied_version > head.version > 0
+
+
 async def test_error_names_a_value_that_kvdb_cannot_parse(cluster: Cluster) -> None:
     """KvDB declares it as `string`: its gateway had said that it failed to read the message."""
     await cluster.open(1)

@@ -296,6 +296,14 @@ def rotate_credential(cluster: Cluster) -> Fields:
     return {"name": a_credential(cluster), "digest": digest(cluster), "keep_ms": keep_ms, "by": "search"}
 
 
+def bind_certificate(cluster: Cluster) -> Fields:
+    return {"name": a_credential(cluster), "identity": cluster.random.choice(("CN=app", "urn:app")), "by": ""}
+
+
+def unbind_certificate(cluster: Cluster) -> Fields:
+    return bind_certificate(cluster)
+
+
 def set_grant(cluster: Cluster) -> Fields:
     """Occasionally for anonymous clients, which closes tables."""
     random = cluster.random
@@ -824,7 +832,7 @@ ASKED: list[Callable[[Cluster], Fields]] = [
     finish_mirror, limit_mirror, rejoin_mirror, split_mirror, grow_table, create_index, drop_index, finish_index,
     mirror_indexes, expect_archive, mark_archive_stopped, end_archives, begin_roster_change, end_roster_change,
     set_all_replication_factors, identify_tables, note_source, set_aside_mirror, keep_rows, drop_kept, restore_kept,
-    finish_upgrade, declare_index, set_sign_outs,
+    finish_upgrade, declare_index, set_sign_outs, bind_certificate, unbind_certificate,
 ]  # fmt: skip
 WEIGHTS = [{**OFTEN, **SELDOM}.get(request, 1.0) for request in ASKED]
 

@@ -14,7 +14,7 @@ def grant(scope: str, right: str, table: str = "", rate: int = 0) -> Grant:
 
 
 def credential(name: str, *grants: Grant) -> Credential:
-    return Credential(name=name, tokens=1, created_ms=1, grants=list(grants))
+    return Credential(name=name, tokens=1, created_ms=1, grants=list(grants), certificates=[])
 
 
 ALL = "Anonymous clients can fully access all tables"

@@ -8,7 +8,8 @@ from flotta_cluster.retry import failure_of_reply
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-CODES = [code for name, code in Status.Code.items() if name not in ("CODE_UNSPECIFIED", "OK")]
+NEVER_FROM_NODES = ("CODE_UNSPECIFIED", "WRITE_OUTCOME_UNKNOWN", "CANCELLED")
+CODES = [code for name, code in Status.Code.items() if name not in ("OK", *NEVER_FROM_NODES)]
 PASSING = (Status.UNAVAILABLE, Status.NOT_LEADER, Status.SHARD_MOVED)
 
 

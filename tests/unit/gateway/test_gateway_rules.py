@@ -37,6 +37,7 @@ OPEN = {
 }
 BY_PERMISSION = {
     "/kvdb.gateway.KvGateway/Get",
+    "/kvdb.gateway.KvGateway/BatchGet",
     "/kvdb.gateway.KvGateway/Put",
     "/kvdb.gateway.KvGateway/Delete",
     "/flotta.kv.v1.Kv/Batch",

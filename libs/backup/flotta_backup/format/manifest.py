@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from typing import Annotated, Any, Final, Literal, Self
+from typing import Annotated, Any, Final, Literal, NotRequired, Self
 
 from flotta_cluster.cluster_limits import REPLICATION_FACTOR_MAX, SHARDS_MAX
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, shard_name
@@ -103,6 +103,7 @@ class SavedCredential(TypedDict):
 
     tokens: dict[Sha256, Count]  # when each expires, in ms since the epoch; 0: never
     grants: dict[str, dict[str, Any]]  # by the id of a table, ALL_TABLES or CLUSTER
+    certificates: NotRequired[list[str]]  # the bound identities; earlier releases ignore them
 
 
 _check_credentials: Final = TypeAdapter[Any](dict[str, SavedCredential] | None).validate_python

@@ -44,13 +44,17 @@ def permissions_of(state: access.AccessState, table_id: str) -> dict[str, dict[s
 
 def credentials_of(state: access.AccessState, now_ms: int) -> dict[str, SavedCredential]:
     """The value of `Manifest.credentials`, which is plain JSON. `now_ms`: the wall time at which `state` was read."""
-    return {
-        credential.name: SavedCredential(
-            tokens={token.digest: now_ms + token.left_ms if token.left_ms else 0 for token in credential.tokens},
-            grants=grants_by_scope(credential),
-        )
-        for credential in state.credentials
-    }
+    return {credential.name: _saved_credential(credential, now_ms) for credential in state.credentials}
+
+
+def _saved_credential(credential: access.Credential, now_ms: int) -> SavedCredential:
+    saved = SavedCredential(
+        tokens={token.digest: now_ms + token.left_ms if token.left_ms else 0 for token in credential.tokens},
+        grants=grants_by_scope(credential),
+    )
+    if credential.certificates:
+        saved["certificates"] = list(credential.certificates)
+    return saved
 
 
 def grants_by_scope(credential: access.Credential) -> dict[str, dict[str, Any]]:

@@ -10,6 +10,7 @@ VALUE_BYTES_MAX: Final = 16 << 20
 REQUEST_ID_BYTES_MAX: Final = 256
 TTL_MS_MAX: Final = 1 << 42  # 139 years: no sum of group time and TTL overflows
 MESSAGE_BYTES_MAX: Final = 17 << 20  # a value, its key and the envelope
+BATCH_GET_BYTES_MAX: Final = 2 << 20  # of a response to KvDB's BatchGet, as in KvDB
 SNAPSHOT_IDLE_MS: Final = 60_000  # a snapshot that is not read for this long is closed
 SNAPSHOT_KEYS_MAX: Final = 1_000  # in one read of a strict snapshot
 WRITE_PAUSE_MS_MAX: Final = 1_000  # for a strict snapshot

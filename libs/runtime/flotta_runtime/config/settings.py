@@ -99,6 +99,11 @@ class TlsSettings(Settings):
         description="PEM file with CA certificates. If set, clients must present a certificate signed by one of them.",
         json_schema_extra=env("FLOTTA_TLS_CLIENT_CA_FILE"),
     )
+    tls_credential_ca_file: OptionalPath = Field(
+        default=None,
+        description="PEM file with CA certificates. If set, clients of gateways and coordinators may present a "
+        "certificate signed by one of them in place of a token. Not needed with `tls_client_ca_file`.",
+    )
     tls_ca_file: OptionalPath = Field(
         default=None,
         description="PEM file with CA certificates. If set, connections to other services use TLS, and their "
@@ -137,7 +142,12 @@ class TlsSettings(Settings):
     def tls_files(self) -> TlsFiles:
         """The result counts as false if TLS is not used."""
         return TlsFiles(
-            self.tls_cert_file, self.tls_key_file, self.tls_client_ca_file, self.tls_ca_file, self.tls_server_name
+            self.tls_cert_file,
+            self.tls_key_file,
+            self.tls_client_ca_file,
+            self.tls_ca_file,
+            self.tls_server_name,
+            self.tls_credential_ca_file,
         )
 
     def tls(self) -> Tls | None:

@@ -1,4 +1,4 @@
-"""Authenticates users by their tokens, and checks their permissions.
+"""Authenticates users by their tokens or certificates, and checks their permissions.
 
 Invariants:
 - While no credential exists, `holder` ignores tokens, and gives every caller the permissions of `ALL_ALLOWED`. The
@@ -7,6 +7,7 @@ Invariants:
 - The first credential takes no permissions from callers without a token. They keep theirs until an operator changes
   those of `anonymous`.
 - A credential has its own permissions, and those granted to `anonymous`, but none of its implicit ones.
+- A certificate counts only for a caller without a token. One whose identity is not bound counts as `anonymous`.
 - A signed token can name only a credential that has no token of its own.
 - Once a credential exists, `holder` refuses an invalid token, even if anonymous callers have the permission.
 - If a process knows credentials, but no coordinator responds for `TRUSTED_MS`, `holder` rejects all callers, because it
@@ -29,6 +30,7 @@ from flotta_proto.flotta import access_pb2 as pb
 
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.config.texts import AUTHORIZATION_CHARS_MAX
+from flotta_runtime.security.client_certificates import CERTIFICATE_KEY, identity_of, is_certificate
 
 TRUSTED_MS: Final = 3_600_000
 SILENT_MS: Final = 10_000  # after this time the operator is warned
@@ -135,6 +137,7 @@ class Credentials:
         self._holders: dict[str, KnownCredential] = {}  # decoded on first use: each change brings all credentials
         # Credentials, each with the end of its token's validity in monotonic time; 0: no end.
         self._by_digest: dict[str, tuple[str, int]] = {}
+        self._by_identity: dict[str, str] = {}  # the credentials of certificates
         self._known: dict[str, tuple[KnownCredential, int]] = {}
         # The reason of each refusal, the class of its error, and when the refusal is forgotten.
         self._refused: dict[str, tuple[str, type[Unauthenticated | Unavailable], int]] = {}
@@ -185,6 +188,9 @@ class Credentials:
             token.digest: (name, self._heard_ms + token.left_ms if token.left_ms else 0)
             for name, credential in self._by_name.items()
             for token in credential.tokens
+        }
+        self._by_identity = {
+            identity: credential.name for credential in state.credentials for identity in credential.certificates
         }
         revoked = [(digest, name) for digest, name in earlier.items() if digest not in self._by_digest]
         self._revoked = dict(revoked[-REVOKED_MAX:])
@@ -237,6 +243,8 @@ class Credentials:
         if that is not known."""
         if presented is None:
             return ANONYMOUS if self.is_enforced else ""
+        if is_certificate(presented):
+            return self._by_identity.get(identity_of(presented)) or self.name_of(None)
         if presented in self._known:
             return self._known[presented][0].name
         digest = digest_in(presented)
@@ -271,7 +279,7 @@ class Credentials:
 
     def _looked_up(self, presented: str, now_ms: int) -> tuple[KnownCredential, int]:
         """Remembers the result of `_look_up`, because checking a signature takes as long as several requests."""
-        if len(presented) > AUTHORIZATION_CHARS_MAX:
+        if len(presented) > AUTHORIZATION_CHARS_MAX and not is_certificate(presented):
             raise Unauthenticated(
                 f"authorization has {len(presented)} characters; the limit is {AUTHORIZATION_CHARS_MAX}"
             )
@@ -291,6 +299,8 @@ class Credentials:
         return entry
 
     def _look_up(self, presented: str, now_ms: int) -> tuple[KnownCredential, int]:
+        if is_certificate(presented):
+            return self._named(self._by_identity.get(identity_of(presented), ANONYMOUS)), 0
         scheme, _, token = presented.partition(" ")
         token = token.strip()
         if scheme.lower() != "bearer" or not token:
@@ -319,15 +329,15 @@ class Credentials:
 
 
 def authorization_of(metadata: Metadata | None) -> str | None:
-    """The `authorization` header of a call; None without one."""
+    """The `authorization` header of a call, or else its verified certificate, which comes last; None without both."""
     for name, value in metadata or ():
-        if name == HEADER:
+        if name in (HEADER, CERTIFICATE_KEY):
             return value.decode("latin-1") if isinstance(value, bytes) else value
     return None
 
 
 PRESENTED: Final[ContextVar[str | None]] = ContextVar("presented", default=None)
-"""The `authorization` header of the call that the current handler serves, also in tasks that it starts."""
+"""The `authorization_of` the call that the current handler serves, also in tasks that it starts."""
 
 
 def digest_of(token: str) -> str:

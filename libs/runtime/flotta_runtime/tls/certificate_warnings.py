@@ -37,7 +37,11 @@ def used_certificates(content: TlsContent, prefix: str = "") -> list[UsedCertifi
     ]
     issuers = {certificate.issuer for certificate in chain}
     authorities: dict[bytes, UsedCertificate] = {}
-    for setting, pem in ((f"{prefix}tls_client_ca_file", content.client_ca), (f"{prefix}tls_ca_file", content.ca)):
+    for setting, pem in (
+        (f"{prefix}tls_client_ca_file", content.client_ca),
+        (f"{prefix}tls_credential_ca_file", content.credential_ca),
+        (f"{prefix}tls_ca_file", content.ca),
+    ):
         there = certificates_in(pem)
         if len(there) > CA_CERTIFICATES_MAX:
             there = [certificate for certificate in there if certificate.subject in issuers]

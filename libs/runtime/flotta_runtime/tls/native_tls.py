@@ -34,12 +34,18 @@ def server_tls(tls: Tls | None) -> flotta_native.ServerTls | None:
         return None
     content = tls.content
     try:
-        made = flotta_native.ServerTls(content.cert, content.key, content.client_ca or None, optional=tls.is_optional)
+        made = flotta_native.ServerTls(
+            content.cert,
+            content.key,
+            content.client_ca or content.credential_ca or None,
+            optional=tls.is_optional,
+            certificate_optional=bool(content.credential_ca),
+        )
     except ValueError as error:
         raise StartupError(f"tls_cert_file {tls.files.cert_file} cannot be used: {error}") from error
 
     def replace(new: TlsContent) -> None:
-        made.replace(new.cert, new.key, new.client_ca or None)
+        made.replace(new.cert, new.key, new.client_ca or new.credential_ca or None)
 
     tls.on_change(replace)
     return made

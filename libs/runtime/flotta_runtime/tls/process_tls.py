@@ -43,6 +43,7 @@ class TlsContent:
     key: bytes = b""
     client_ca: bytes = b""
     ca: bytes = b""
+    credential_ca: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +63,10 @@ def load(files: TlsFiles) -> CheckedTls:
         raise TlsError("tls_key_file is missing: tls_cert_file has no effect without it")
     if files.client_ca_file is not None and files.cert_file is None:
         raise TlsError("tls_cert_file is missing: tls_client_ca_file needs a port that uses TLS")
+    if files.credential_ca_file is not None and files.cert_file is None:
+        raise TlsError("tls_cert_file is missing: tls_credential_ca_file needs a port that uses TLS")
+    if files.credential_ca_file is not None and files.client_ca_file is not None:
+        raise TlsError("tls_credential_ca_file cannot be combined with tls_client_ca_file, which has its effect too")
     if files.server_name is not None and files.ca_file is None:
         raise TlsError("tls_ca_file is missing: tls_server_name has no effect without it")
     content = _read(files)
@@ -236,6 +241,9 @@ def _read(files: TlsFiles) -> TlsContent:
         key=_read_one("tls_key_file", files.key_file, b"PRIVATE KEY-----", "private key"),
         client_ca=_read_one("tls_client_ca_file", files.client_ca_file, b"-----BEGIN CERTIFICATE-----", "certificate"),
         ca=_read_one("tls_ca_file", files.ca_file, b"-----BEGIN CERTIFICATE-----", "certificate"),
+        credential_ca=_read_one(
+            "tls_credential_ca_file", files.credential_ca_file, b"-----BEGIN CERTIFICATE-----", "certificate"
+        ),
     )
 
 
@@ -273,6 +281,7 @@ def _check(files: TlsFiles, content: TlsContent) -> ssl.SSLContext | None:
     for setting, path, pem in (
         ("tls_client_ca_file", files.client_ca_file, content.client_ca),
         ("tls_ca_file", files.ca_file, content.ca),
+        ("tls_credential_ca_file", files.credential_ca_file, content.credential_ca),
     ):
         if pem:
             try:

@@ -23,12 +23,14 @@ class TlsFiles:
     """If set, outgoing connections use TLS, and the server's certificate must be signed by one of these CAs."""
     server_name: str | None = None
     """The name to expect in servers' certificates, instead of the host in their address."""
+    credential_ca_file: str | os.PathLike[str] | None = None
+    """Like `client_ca_file`, but clients of gRPC ports may also connect without such a certificate."""
 
     def __bool__(self) -> bool:
         return any(path is not None for path in self._paths()) or self.server_name is not None
 
     def _paths(self) -> tuple[str | os.PathLike[str] | None, ...]:
-        return (self.cert_file, self.key_file, self.client_ca_file, self.ca_file)
+        return (self.cert_file, self.key_file, self.client_ca_file, self.ca_file, self.credential_ca_file)
 
     def signature(self) -> tuple[object, ...]:
         """Changes when a file changes. Costs one stat per file."""

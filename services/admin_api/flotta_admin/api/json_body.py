@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
-from typing import Final
+from typing import Any, Final
 
 from fastapi import Request
 from flotta_cluster.errors import InvalidArgument
@@ -23,6 +24,16 @@ async def check_json_body(request: Request) -> None:
     except (ValueError, RecursionError):  # it is empty or has another Content-Type, which validation reports
         return
     _check(body, body_field.name if isinstance(body, list) else "body", 0)
+
+
+def parse_json_body(body: bytes) -> Any:
+    """For a route that reads its body itself."""
+    try:
+        value = json.loads(body)
+    except (ValueError, RecursionError) as error:
+        raise InvalidArgument(f"body: not valid JSON, or nested more than {DEPTH_MAX} levels deep") from error
+    _check(value, "body", 0)
+    return value
 
 
 def _check(value: object, field: str, depth: int) -> None:

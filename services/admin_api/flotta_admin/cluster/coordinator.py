@@ -285,6 +285,10 @@ class CoordinatorClient:
         )
         return listed.nodes
 
+    async def resolve_shard(self, key: bytes) -> coordinator_pb2.ResolveShardResponse:
+        request = coordinator_pb2.ResolveShardRequest(key=key)
+        return await self._send(coordinator_pb2_grpc.CoordinatorStub, lambda stub: stub.ResolveShard, request)
+
     async def create_table(self, request: tables_pb2.CreateWithOptionsRequest) -> tables_pb2.CreateTableResponse:
         """Return the table when its shards have leaders. The caller sets `table.token` to a new random text. By this
         text the coordinators recognise a repeated request, which succeeds and creates nothing. Without it, a repeat

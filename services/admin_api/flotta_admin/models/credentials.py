@@ -38,6 +38,7 @@ class Credential(Answer):
     tokens: int = Field(description="Number of valid tokens; more than one while old ones stay valid.")
     created_ms: int = Field(description="When it was created, in ms since the epoch.")
     grants: list[Grant] = Field(description="Its permissions.")
+    certificates: list[str] = Field(description="The identities of the client certificates that are bound to it.")
 
 
 class CreateCredentialRequest(Request):
@@ -86,6 +87,12 @@ class RotateRequest(Request):
     keep_ms: Annotated[StrictInt, Field(ge=0, le=ROTATION_KEEP_MS_MAX)] = Field(
         default=0, description="How long the old tokens stay valid at most, in ms, up to 30 days."
     )
+
+
+class BindRequest(Request):
+    """Names client certificates."""
+
+    identity: StrictStr = Field(description="Their URI name; for certificates without one, `CN=` and the common name.")
 
 
 class NewToken(Answer):

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from base64 import b64decode
+
+from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.requests.request_checks import check_size
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from pydantic import Field, StrictStr
 
 from flotta_admin.models.base import ID_CHARS_MAX, Answer, ConfigState, Epoch, Leader, Replicas, Request
@@ -24,6 +29,20 @@ class Shard(Answer):
     leader: Leader
     config_state: ConfigState
     key_range: KeyRange | None = Field(description="Informational; null if the coordinator provides none.")
+
+
+class ResolveKeyRequest(Request):
+    """Names a key."""
+
+    key_base64: StrictStr = Field(min_length=1, description="The key, in standard Base64.")
+
+    def key(self) -> bytes:
+        try:
+            key = b64decode(self.key_base64 + "=" * (-len(self.key_base64) % 4), validate=True)
+        except ValueError as error:
+            raise InvalidArgument("key_base64: not standard Base64") from error
+        check_size("key_base64", len(key), KEY_BYTES_MAX)
+        return key
 
 
 class Explanation(Answer):

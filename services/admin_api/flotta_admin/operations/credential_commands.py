@@ -145,6 +145,14 @@ class CredentialCommands:
         asked = pb.RotateRequest(name=name, digest=digest_of(token), keep_ms=order.keep_ms, by=by)
         return models.NewToken(name=name, token=token, message=await self._change("Rotate", asked))
 
+    async def bind(self, name: str, order: models.BindRequest, by: str) -> models.CredentialChanged:
+        message = await self._change("Bind", pb.BindRequest(name=name, identity=order.identity, by=by))
+        return models.CredentialChanged(name=name, message=message)
+
+    async def unbind(self, name: str, order: models.BindRequest, by: str) -> models.CredentialChanged:
+        message = await self._change("Unbind", pb.BindRequest(name=name, identity=order.identity, by=by))
+        return models.CredentialChanged(name=name, message=message)
+
     async def drop(self, name: str, by: str) -> models.CredentialChanged:
         message = await self._change("Drop", pb.DropRequest(name=name, by=by))
         return models.CredentialChanged(name=name, message=message)
@@ -165,6 +173,7 @@ def _shown(credential: pb.Credential, tables: dict[str, str]) -> models.Credenti
         name=credential.name,
         tokens=len(credential.tokens),
         created_ms=credential.created_ms,
+        certificates=list(credential.certificates),
         grants=[
             models.Grant(
                 scope=scopes[grant.scope],

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, NotFound, RateLimited
+from flotta_cluster.features import Feature
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_proto.flotta import access_pb2_grpc, cluster_pb2
@@ -22,6 +23,7 @@ from flotta_runtime.beats import until_beat_s
 
 from flotta_coordinator import wire
 from flotta_coordinator.api.tables_service import (
+    check_coordinators,
     wait_for_nodes_to_follow,
 )
 from flotta_coordinator.core.commands import ClusterCommand, access_commands
@@ -170,6 +172,20 @@ class AccessService(access_pb2_grpc.AccessServicer):
         return await self._submit(request.name, command, context)
 
     @at_leader()
+    async def Bind(self, request: pb.BindRequest, context: Context) -> pb.ChangeReply:
+        check_coordinators(self._member, Feature.BOUND_CERTIFICATES)
+        command = access_commands.BindCertificate(request.name, request.identity, request.by)
+        return await self._submit(request.name, command, context)
+
+    @at_leader()
+    async def Unbind(self, request: pb.BindRequest, context: Context) -> pb.ChangeReply:
+        known = (await self._member.fresh(context)).credentials.get(request.name)
+        if known is None or not known.certificates:  # a stored binding proves that all coordinators know the command
+            check_coordinators(self._member, Feature.BOUND_CERTIFICATES)
+        command = access_commands.UnbindCertificate(request.name, request.identity, request.by)
+        return await self._submit(request.name, command, context)
+
+    @at_leader()
     async def Grant(self, request: pb.GrantRequest, context: Context) -> pb.ChangeReply:
         asked = request.grant
         scope = _scope(request.grant, await self._member.fresh(context))
@@ -219,4 +235,5 @@ def _credential(credential: Credential, now_ms: int) -> pb.Credential:
             for grant in credential.grants
         ],
         created_ms=credential.created_ms,
+        certificates=credential.certificates,
     )

@@ -8,15 +8,25 @@ from typing import Final
 
 from flotta_cluster.cluster_limits import PER_SECOND_MAX, ROTATION_KEEP_MS_MAX
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
+from flotta_cluster.permissions import (
+    ALL_TABLES,
+    ANONYMOUS,
+    CLUSTER,
+    COMMON_NAME_IDENTITY,
+    IDENTITY_CHARS_MAX,
+    URI_IDENTITY,
+    Right,
+)
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.access_commands import (
+    BindCertificate,
     CreateCredential,
     DropCredential,
     RotateCredential,
     SetGrant,
     SetSignOuts,
+    UnbindCertificate,
 )
 from flotta_coordinator.core.commands.copy_commands import SavedGrant
 from flotta_coordinator.core.credentials import Credential, Grant, Token
@@ -31,6 +41,7 @@ from flotta_coordinator.core.tables.table_grants import (
 
 CREDENTIALS_MAX: Final = 10_000
 TOKENS_MAX: Final = 8  # per credential
+IDENTITIES_IN_ALL_MAX: Final = 10_000
 GRANTS_MAX: Final = 1_000
 GRANTS_IN_ALL_MAX: Final = 100_000
 BY_CHARS_MAX: Final = 128
@@ -102,6 +113,39 @@ def rotate_credential(draft: Draft, command: RotateCredential) -> Applied:
     draft.put_credential(replace(known, tokens=(*kept, Token(command.digest))))
     draft.log_access("credential-rotated", command.name, by=_who(command.by), keep_s=command.keep_ms // 1000)
     return draft.finish(f"{command.name} has a new token")
+
+
+def bind_certificate(draft: Draft, command: BindCertificate) -> Applied:
+    """Bind an identity, which can belong to only one credential."""
+    identity = command.identity
+    if command.name == ANONYMOUS:
+        raise checks.invalid("name", "must not be anonymous, which stands for all clients without a token")
+    known = _known(draft, command.name)
+    _check_identity(identity)
+    done = f"certificates for {identity} are bound to {known.name}"
+    if identity in known.certificates:
+        return draft.finish(done)
+    credentials = draft.base.credentials.values()
+    if owner := next((other for other in credentials if identity in other.certificates), None):
+        raise checks.already_exists("identity", f"{identity} is bound to credential {owner.name}: unbind it first")
+    if sum(len(other.certificates) for other in credentials) >= IDENTITIES_IN_ALL_MAX:
+        text = f"{IDENTITIES_IN_ALL_MAX} identities are bound, the limit"
+        raise checks.unmet(ErrorReason.LIMIT_REACHED, "identity", text)
+    draft.put_credential(replace(known, certificates=tuple(sorted((*known.certificates, identity)))))
+    draft.log_access("credential-bound", known.name, by=_who(command.by), identity=identity)
+    return draft.finish(done)
+
+
+def unbind_certificate(draft: Draft, command: UnbindCertificate) -> Applied:
+    """An identity that is not bound is refused, so that a typing error does not look like a revocation."""
+    identity = command.identity
+    known = _known(draft, command.name)
+    if identity not in known.certificates:
+        raise checks.not_found("identity", f"{checks.shown(identity)} is not bound to credential {known.name}")
+    kept = tuple(other for other in known.certificates if other != identity)
+    draft.put_credential(replace(known, certificates=kept))
+    draft.log_access("credential-unbound", known.name, by=_who(command.by), identity=identity)
+    return draft.finish(f"certificates for {identity} are no longer bound to {known.name}")
 
 
 def check_grant(grant: SetGrant | SavedGrant) -> None:
@@ -177,6 +221,13 @@ def _known(draft: Draft, name: str) -> Credential:
 def _check_digest(digest: str) -> None:
     if digest and not _DIGEST.fullmatch(digest):
         raise checks.invalid("digest", "must be a SHA-256 in hexadecimal")
+
+
+def _check_identity(identity: str) -> None:
+    if len(identity) > IDENTITY_CHARS_MAX:
+        raise checks.invalid("identity", f"has {len(identity)} characters; the limit is {IDENTITY_CHARS_MAX}")
+    if not URI_IDENTITY.fullmatch(identity) and not COMMON_NAME_IDENTITY.fullmatch(identity):
+        raise checks.invalid("identity", f"must be a URI, or CN= and a common name, not {checks.shown(identity)}")
 
 
 def _who(by: str) -> str:

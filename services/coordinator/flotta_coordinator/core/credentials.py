@@ -55,6 +55,7 @@ class Credential:
     tokens: tuple[Token, ...] = ()
     grants: tuple[Grant, ...] = ()  # in the order of their scopes
     former: tuple[Grant, ...] = ()  # by name: the newest dropped tables where it had fewer permissions than elsewhere
+    certificates: tuple[str, ...] = later(())  # the identities that are bound to it, sorted
 
     def permission_on(self, scope: str) -> int:
         """The credential's own right on a table, on `ALL_TABLES` or on `CLUSTER`."""

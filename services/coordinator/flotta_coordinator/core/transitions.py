@@ -102,6 +102,8 @@ COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], App
     "create_credential.1": (access_commands.CreateCredential, access_transitions.create_credential),
     "drop_credential.1": (access_commands.DropCredential, access_transitions.drop_credential),
     "rotate_credential.1": (access_commands.RotateCredential, access_transitions.rotate_credential),
+    "bind_certificate.1": (access_commands.BindCertificate, access_transitions.bind_certificate),
+    "unbind_certificate.1": (access_commands.UnbindCertificate, access_transitions.unbind_certificate),
     "set_grant.1": (access_commands.SetGrant, access_transitions.set_grant),
     "set_sign_outs.1": (access_commands.SetSignOuts, access_transitions.set_sign_outs),
     "set_shard_replicas.1": (shard_commands.SetShardReplicas, shard_transitions.set_shard_replicas),

@@ -19,6 +19,7 @@ from flotta_cluster.requests.request_kinds import KINDS
 from flotta_native import Quota
 from flotta_proto.flotta.storage_pb2 import READ_TXN, TXN, Operation
 from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_runtime.security.client_certificates import is_certificate
 from flotta_runtime.security.credentials import PRESENTED, Credentials, KnownCredential
 
 from flotta_gateway.dispatch.call import GatewayCall, Presented
@@ -78,8 +79,13 @@ class Permissions:
             self._spend(holder, [Usage(table_id, 1, 0, 1)], now_ms)
 
     def allows_anonymous_write(self, call: GatewayCall, table_id: str) -> bool:
-        """Whether a call has no token, and may write this table without one."""
-        return call.presented is None and self.credentials.anonymous.permission_on(table_id) >= Right.WRITE
+        """Whether a call has no credential, and may write this table without one."""
+        presented = call.presented
+        if isinstance(presented, str) and is_certificate(presented):
+            is_anonymous = self.credentials.name_of(presented) in ("", ANONYMOUS)
+        else:
+            is_anonymous = presented is None
+        return is_anonymous and self.credentials.anonymous.permission_on(table_id) >= Right.WRITE
 
     def missing_table(self, presented: Presented, table: str) -> ServiceError:
         """The error for a table that does not exist. Clients who may not read all tables get the error for a missing

@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 
 import grpc
 import grpc.aio
+from flotta_cluster import grpc_errors
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import (
     InvalidArgument,
@@ -49,6 +50,7 @@ _WriteResponse = TypeVar("_WriteResponse", kv.SetResponse, kv.DeleteResponse)
 NO_MAP = "Shard map not initialized"
 NO_TEXT = "the value of key {} is not UTF-8, which this API cannot carry: read it through a Flotta gateway"
 _REPLICATED_BY_RAFT = "replication between storage nodes is Raft; a single write cannot be handed to one replica"
+_NOT_APPLIED = ("x-write-outcome", "not-applied")
 _OUTCOMES = {
     Status.OK: kv.APPLIED,
     Status.NOT_FOUND: kv.MUTATION_OUTCOME_UNSPECIFIED,
@@ -117,7 +119,7 @@ class KvService(KVServiceServicer):
         self._shutdown = shutdown
 
     async def Get(self, request: kv.KeyRequest, context: Any) -> kv.ValueResponse:
-        reply = await self._execute(Operation(kind=GET, key=request.key), context)
+        reply = await self._execute(Operation(kind=GET, key=request.key, head_only=request.head_only), context)
         try:
             reply.value.decode()
         except UnicodeDecodeError:
@@ -126,6 +128,7 @@ class KvService(KVServiceServicer):
         return kv.ValueResponse(
             value=reply.value,
             version=reply.version,
+            applied_version=reply.revision,
             found=reply.code == Status.OK,
             create_time_ms=reply.create_time_ms,
             update_time_ms=reply.update_time_ms,
@@ -135,7 +138,7 @@ class KvService(KVServiceServicer):
     async def Set(self, request: kv.KeyValueRequest, context: Any) -> kv.SetResponse:
         put = Operation(kind=PUT, key=request.key, value=request.value, request_id=request.request_id)
         _add_options(put, request)
-        reply = await self._execute(put, context)
+        reply = await self._write(put, context)
         if reply.code == Status.ALREADY_EXISTS and not request.if_not_exists:
             return kv.SetResponse(version=reply.version, outcome=kv.VERSION_MISMATCH, message=NOT_VERSION_ZERO)
         return _written(kv.SetResponse, reply)
@@ -143,7 +146,7 @@ class KvService(KVServiceServicer):
     async def Delete(self, request: kv.DeleteRequest, context: Any) -> kv.DeleteResponse:
         delete = Operation(kind=DELETE, key=request.key, request_id=request.request_id)
         _add_options(delete, request)
-        return _written(kv.DeleteResponse, await self._execute(delete, context))
+        return _written(kv.DeleteResponse, await self._write(delete, context))
 
     async def ReplicateSet(self, request: kv.ReplicateSetRequest, context: Any) -> kv.SetResponse:
         raise PreconditionFailed(_REPLICATED_BY_RAFT)
@@ -157,6 +160,14 @@ class KvService(KVServiceServicer):
     async def Shutdown(self, request: kv.ShutdownRequest, context: Any) -> kv.ShutdownResponse:
         self._shutdown()
         return kv.ShutdownResponse(message="goodbye")
+
+    async def _write(self, request: Operation, context: Any) -> Reply:
+        try:
+            return await self._execute(request, context)
+        except Unavailable as error:
+            trailers = (*grpc_errors.trailers(error), _NOT_APPLIED)
+            await context.abort(grpc_errors.grpc_code(error), error.message, trailers)
+            raise
 
     async def _execute(self, request: Operation, context: Any) -> Reply:
         shard_id = self._model.home_of(request.key)

@@ -17,6 +17,7 @@ from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator import wire
 from flotta_coordinator.api import access_service
 from flotta_coordinator.core.commands.access_commands import (
+    BindCertificate,
     CreateCredential,
     DropCredential,
     RotateCredential,
@@ -68,6 +69,8 @@ class Cluster(World):
         for method, request in changes:
             if method == "Create":
                 self.do(CreateCredential(request.name, request.digest, ""))
+            elif method == "Bind":
+                self.do(BindCertificate(request.name, request.identity, ""))
             elif method == "Rotate":
                 self.do(RotateCredential(request.name, request.digest, request.keep_ms, ""))
             else:
@@ -81,6 +84,7 @@ class Cluster(World):
             name: (
                 credential["tokens"],
                 {names.get(scope, scope): each for scope, each in credential["grants"].items()},
+                credential.get("certificates"),
             )
             for name, credential in credentials_of(self.access(), self.now_ms).items()
         }
@@ -96,6 +100,7 @@ def lost() -> Cluster:
     cluster.do(CreateCredential("app", FIRST, ""))
     cluster.do(RotateCredential("app", SECOND, HOUR_MS, ""))
     cluster.do(RotateCredential("app", NEWEST, 2 * HOUR_MS, ""))
+    cluster.do(BindCertificate("app", "CN=app", ""))
     cluster.grant("app", ALL_TABLES, Right.WRITE, rate=100)
     cluster.grant("app", "secrets", Right.NONE)
     cluster.do(CreateCredential("has_rights", "", ""))  # for signed tokens; its name is also a key of the manifest

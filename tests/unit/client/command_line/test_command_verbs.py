@@ -40,6 +40,7 @@ SAMPLES = {
     "recover": ("shard-0", "--unsafe", "--yes"),
     "ready": (UNREACHABLE,),
     "reshard": ("8",),
+    "server certificate": ("billing", "--out", "billing.pem"),
     "server rotate": ("switch",),
     "table replicas": ("orders", "3"),
     "rewrite": ("copy:copy",),
@@ -57,7 +58,7 @@ COMMANDS: dict[str, Any] = {
 }
 """Those of a group by both names, such as `table create`."""
 VERBS = sorted(set(COMMANDS) - BY_THEMSELVES)
-ON_A_DIRECTORY = {"server check", "server rotate", "server settings"}
+ON_A_DIRECTORY = {"server certificate", "server check", "server rotate", "server settings"}
 ADDRESSED_VERBS = [verb for verb in VERBS if verb not in ON_A_DIRECTORY]
 Run = Callable[..., Any]
 

@@ -31,7 +31,7 @@ pytestmark = pytest.mark.slow
 
 COMMIT = len(METHODS)
 METHODS.append(TransactionHandlers.methods[0].path)
-GET, PUT, DELETE, BATCH, _, TABLE_PUT = range(6)
+GET, PUT, DELETE, _, BATCH, _, TABLE_PUT = range(7)
 RESPONSES = (gw.GetResponse, gw.PutResponse, gw.DeleteResponse)
 
 

@@ -33,6 +33,9 @@ group = typer.Typer(
     """,
 )
 Name = Annotated[str, Argument(metavar="NAME", help="Credential name; `anonymous` is any client without a token.")]
+Identity = Annotated[
+    str, Argument(metavar="IDENTITY", help="The certificate's URI name; without one, CN= and its common name.")
+]
 TableName = Annotated[str | None, Option("--table", "-t", metavar="NAME", help="Apply to this table.")]
 AllTables = Annotated[
     bool, Option("--all-tables", help="Apply to every current and future table that has no permission of its own.")
@@ -82,6 +85,9 @@ def list_(service: Service) -> None:
             credential["name"], str(credential["tokens"]), ", ".join(map(_described, credential["grants"])) or "nothing"
         )
     console().print(shown)
+    for credential in credentials:
+        for identity in credential.get("certificates", ()):  # an admin service of 0.10.0 lacks the key
+            print(f"{credential['name']} has the certificate {printable(identity)}")
 
 
 @group.command()
@@ -159,10 +165,36 @@ def rotate(
 
 @group.command()
 @admin_command("30s", ABOUT)
+def bind(service: Service, name: Name, identity: Identity) -> None:
+    """Bind client certificates to a credential.
+
+    Clients whose certificate has this identity then need no token.
+
+    Examples:
+        flotta credential bind billing spiffe://example.org/billing
+    """
+    _print_result(service, service.ask("post", "credentials", name, "bind", body={"identity": identity}))
+
+
+@group.command()
+@admin_command("30s", ABOUT)
+def unbind(service: Service, name: Name, identity: Identity) -> None:
+    """Unbind client certificates from a credential.
+
+    Their clients become anonymous shortly afterwards.
+
+    Examples:
+        flotta credential unbind billing spiffe://example.org/billing
+    """
+    _print_result(service, service.ask("post", "credentials", name, "unbind", body={"identity": identity}))
+
+
+@group.command()
+@admin_command("30s", ABOUT)
 def drop(service: Service, name: Name) -> None:
     """Delete a credential.
 
-    Its tokens stop working shortly afterwards.
+    Its tokens and certificates stop working shortly afterwards.
 
     Examples:
         flotta credential drop billing

@@ -49,9 +49,19 @@ def router(context: Context) -> APIRouter:
         most `keep_ms`."""
         return await orders.rotate(name, body, _by(request))
 
+    @routes.post("/{name}/bind", responses=REFUSALS, summary="Bind Certificate")
+    async def bind(name: NamePath, body: models.BindRequest, request: Request) -> models.CredentialChanged:
+        """Give a credential to clients that send no token, and whose certificates have this identity."""
+        return await orders.bind(name, body, _by(request))
+
+    @routes.post("/{name}/unbind", responses=REFUSALS, summary="Unbind Certificate")
+    async def unbind(name: NamePath, body: models.BindRequest, request: Request) -> models.CredentialChanged:
+        """Take a credential away from certificates with this identity, also on open connections."""
+        return await orders.unbind(name, body, _by(request))
+
     @routes.delete("/{name}", responses=REFUSALS)
     async def drop_credential(name: NamePath, request: Request) -> models.CredentialChanged:
-        """Drop a credential and invalidate its tokens. `anonymous` cannot be dropped."""
+        """Drop a credential and invalidate its tokens and certificates. `anonymous` cannot be dropped."""
         return await orders.drop(name, _by(request))
 
     return routes

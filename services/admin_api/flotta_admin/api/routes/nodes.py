@@ -14,7 +14,7 @@ from flotta_admin.cluster import convert
 from flotta_admin.context import Context
 from flotta_admin.models.nodes import Node, NodeHealth, RegisterNodeRequest
 
-STATUS_BODY: dict[str, Any] = text_body("ALIVE, SUSPECT or DEAD, as raw text", "DEAD")
+STATUS_BODY: dict[str, Any] = text_body("status", "ALIVE, SUSPECT or DEAD, as raw text", "DEAD")
 
 
 def router(context: Context) -> APIRouter:
@@ -55,7 +55,7 @@ def router(context: Context) -> APIRouter:
     @routes.post("/{node_id}/status", responses=REFUSALS, openapi_extra=STATUS_BODY)
     async def set_status(node_id: NodeIdPath, request: Request) -> Node:
         """Set a node's status manually. SUSPECT and DEAD persist until you set ALIVE or register the node again;
-        heartbeats then determine the status. The body is plain text, not a JSON string."""
+        heartbeats then determine the status. The body is plain text, or `{"status": …}`."""
         await context.coordinators.set_node_status(node_id, await read_text(request, "status"))
         return await find(node_id)
 

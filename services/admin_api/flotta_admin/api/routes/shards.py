@@ -14,9 +14,9 @@ from flotta_admin.api.routes.text_body import read_text, text_body
 from flotta_admin.cluster import convert
 from flotta_admin.context import Context
 from flotta_admin.models.base import ID_CHARS_MAX
-from flotta_admin.models.shards import Explanation, Shard
+from flotta_admin.models.shards import Explanation, ResolveKeyRequest, Shard
 
-LEADER_BODY: dict[str, Any] = text_body("ID of the node that should lead, as raw text", "node-2")
+LEADER_BODY: dict[str, Any] = text_body("leader_node_id", "ID of the node that should lead", "node-2")
 NodeIds = Annotated[
     list[Annotated[StrictStr, Field(min_length=1, max_length=ID_CHARS_MAX)]],
     Body(min_length=1, max_length=64, description="IDs of the nodes that should hold a replica."),
@@ -48,6 +48,14 @@ def router(context: Context) -> APIRouter:
         """List the shards of the default table by index; empty before shard-init."""
         return convert.shards(await context.coordinators.state(all_tables=all_tables))
 
+    @routes.post("/resolve-key", responses=UNKNOWN)
+    async def resolve_key(body: ResolveKeyRequest) -> Shard:
+        """Get the shard of a key in the default table, whether or not the key exists."""
+        resolved = await context.coordinators.resolve_shard(body.key())
+        if not resolved.shard_id:
+            raise NotFound("there are no shards yet")
+        return convert.shard(resolved.shard)
+
     @routes.get("/{shard_id}", responses=UNKNOWN)
     async def read_shard(shard_id: ShardIdPath) -> Shard:
         """Get a shard of any table."""
@@ -68,10 +76,10 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/{shard_id}/leader", responses=REFUSALS, openapi_extra=LEADER_BODY)
     async def set_leader(shard_id: ShardIdPath, request: Request, answer: Response) -> Shard:
-        """Transfer the shard's leadership to another replica. The body is the node ID as plain text. Balancing leaves
-        the leadership there until an operator requests a rebalance. The X-Operation-Id header holds the operation's
-        number, if there is one."""
-        leader = await read_text(request, "leader")
+        """Transfer the shard's leadership to another replica. The body is the node ID as plain text, or
+        `{"leader_node_id": …}`. Balancing leaves the leadership there until an operator requests a rebalance. The
+        X-Operation-Id header holds the operation's number, if there is one."""
+        leader = await read_text(request, "leader_node_id")
         epoch = (await find(shard_id)).epoch
         message = coordinator_pb2.SetShardLeaderRequest(shard_id=shard_id, epoch=epoch, leader_node_id=leader)
         return await begun(shard_id, await context.coordinators.write("SetShardLeader", message), answer)

@@ -1,4 +1,5 @@
-"""Request bodies that are one bare word. KvDB's clients send them with several Content-Types, so that is ignored."""
+"""Request bodies that are one word: bare, or as the only field of a JSON object. KvDB's clients send both, with several
+Content-Types, so that is ignored."""
 
 from __future__ import annotations
 
@@ -7,12 +8,16 @@ from typing import Any
 from fastapi import Request
 from flotta_cluster.errors import InvalidArgument
 
+from flotta_admin.api.json_body import parse_json_body
+
 WORD_BYTES_MAX = 1_024
 
 
 async def read_text(request: Request, field: str) -> str:
-    """The body without white space around it. InvalidArgument names it `field`."""
+    """The word, without white space around it. `field` is its name in JSON, and in an InvalidArgument."""
     body = await request.body()
+    if body.lstrip().startswith(b"{"):
+        body = _only_field(parse_json_body(body), field).encode()
     if len(body) > WORD_BYTES_MAX:
         raise InvalidArgument(f"{field}: the body has {len(body)} bytes; the limit is {WORD_BYTES_MAX}")
     try:
@@ -24,12 +29,26 @@ async def read_text(request: Request, field: str) -> str:
     return text
 
 
-def text_body(description: str, example: str) -> dict[str, Any]:
+def _only_field(fields: dict[str, Any], field: str) -> str:
+    word = fields.pop(field, None)
+    if fields:
+        raise InvalidArgument(f"{next(iter(fields))!a:.64}: unknown field; send only {field}")
+    if not isinstance(word, str) or not word.strip():
+        raise InvalidArgument(f"{field}: required, as a string that is not blank")
+    return word
+
+
+def text_body(field: str, description: str, example: str) -> dict[str, Any]:
     """The body's description for OpenAPI."""
+    word = {"type": "string", "maxLength": WORD_BYTES_MAX}
+    in_json = {"type": "object", "properties": {field: word}, "required": [field], "additionalProperties": False}
     return {
         "requestBody": {
             "required": True,
             "description": description,
-            "content": {"text/plain": {"schema": {"type": "string", "maxLength": WORD_BYTES_MAX}, "example": example}},
+            "content": {
+                "text/plain": {"schema": word, "example": example},
+                "application/json": {"schema": in_json, "example": {field: example}},
+            },
         }
     }

@@ -1,8 +1,9 @@
 """Decides which requests bring the credentials of a backup into a new cluster. Pure.
 
 The requests are not atomic. Their order ensures that a credential never has more permissions than it had: first its
-tokens, then its grants on single tables, which may be restrictions, and last the grant on all tables. Only what is
-missing is requested, so a second run completes an interrupted one and undoes no change that an operator made here.
+tokens and certificates, then its grants on single tables, which may be restrictions, and last the grant on all tables.
+Only what is missing is requested, so a second run completes an interrupted one and undoes no change that an operator
+made here.
 """
 
 from __future__ import annotations
@@ -68,6 +69,7 @@ def plan(
     if OPERATOR in existing:  # each cluster of `flotta server` has its own
         saved.pop(OPERATOR, None)
     tables = [table for table in tables_of(state) if table.name in ids]
+    bound = {identity for credential in access.credentials for identity in credential.certificates}
     changes: list[Change] = []
     skipped = []
     for name, credential in saved.items():
@@ -82,6 +84,9 @@ def plan(
         }
         if name != ANONYMOUS:
             changes += _tokens(name, credential["tokens"], existing.get(name), now_ms)
+        if not here.grants:  # otherwise they were bound before, and a missing one was unbound here
+            unbound = [identity for identity in credential.get("certificates", ()) if identity not in bound]
+            changes += [("Bind", pb.BindRequest(name=name, identity=identity)) for identity in unbound]
         scopes = [(ids[table.name], table.table_id, table.name) for table in tables]
         if name == ANONYMOUS and ALL_TABLES in granted:  # tables that are closed here stay closed
             scopes = []

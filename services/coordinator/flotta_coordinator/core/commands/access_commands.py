@@ -36,6 +36,24 @@ class RotateCredential(ClusterCommand):
 
 
 @dataclass(frozen=True, slots=True)
+class BindCertificate(ClusterCommand):
+    """Give the credential to clients whose certificates have this identity."""
+
+    name: str
+    identity: str
+    by: str
+
+
+@dataclass(frozen=True, slots=True)
+class UnbindCertificate(ClusterCommand):
+    """Undo a `BindCertificate`."""
+
+    name: str
+    identity: str
+    by: str
+
+
+@dataclass(frozen=True, slots=True)
 class SetGrant(ClusterCommand):
     """Set one permission of a credential. The fields are those of `credentials.Grant`."""
 

@@ -25,6 +25,7 @@ SENTENCES: Final = {
         "{lost:is|are} lost[, and {given_up:some} {given_up:is|are} marked as lost][; {lost_changes:count "
         "change} of the map that storage nodes have seen {lost_changes:is|are} lost]"
     ),
+    "credential-bound": "{by} bound certificates for {identity} to it",
     "credential-created": "{by} created it",
     "credential-dropped": "{by} dropped it",
     "credential-granted": (
@@ -43,6 +44,7 @@ SENTENCES: Final = {
         "{table} was restored: it may do with it what it could with the table that was saved"
     ),
     "credential-rotated": "{by} gave it a new token; earlier tokens stay valid for {keep_s} s",
+    "credential-unbound": "{by} unbound certificates for {identity} from it",
     "index-created": "index {index} of {table} is being built",
     "index-declared": "index {index} of {table} {treatment} invalid rows",
     "index-dropped": "index {index} of {table} is dropped",

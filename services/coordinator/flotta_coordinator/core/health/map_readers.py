@@ -11,6 +11,7 @@ from flotta_cluster.errors import PermissionDenied, ServiceError, Unauthenticate
 from flotta_cluster.features import Feature
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 
+from flotta_coordinator.core.credentials import Credential
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.core.upgrades.upgrade_transitions import level_in_use
 
@@ -27,13 +28,21 @@ def is_public(state: ClusterState) -> bool:
     return max(anonymous.granted_on(CLUSTER), implicit) >= Right.READ
 
 
-def refusal_of(state: ClusterState, digest: str | None, now_ms: int) -> ServiceError | None:
-    """The error for a caller whose token has this digest, or who has sent none; None if it may read."""
+def holder_of(state: ClusterState, digest: str | None, identity: str, now_ms: int) -> Credential | None:
+    """The credential of the token with this digest or, without a token, of the certificate with this identity."""
+    credentials = state.credentials.values()
+    if digest is not None:
+        return next((known for known in credentials if known.has_token(digest, now_ms)), None)
+    return next((known for known in credentials if identity in known.certificates), None) if identity else None
+
+
+def refusal_of(state: ClusterState, digest: str | None, now_ms: int, identity: str = "") -> ServiceError | None:
+    """The error for a caller with these arguments of `holder_of`; None if it may read."""
     if is_public(state):
         return None
-    if digest is None:
+    holder = holder_of(state, digest, identity, now_ms)
+    if holder is None and digest is None:
         return Unauthenticated(_NEEDED)
-    holder = next((known for known in state.credentials.values() if known.has_token(digest, now_ms)), None)
     if holder is None:
         return Unauthenticated(f"the token is unknown, has expired, or is a signed one; {_NEEDED}")
     if holder.permission_on(CLUSTER) < Right.READ:

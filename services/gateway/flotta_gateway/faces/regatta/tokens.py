@@ -12,8 +12,9 @@ import hmac
 from typing import Any, Final
 
 from flotta_cluster.errors import Unauthenticated
-from flotta_cluster.permissions import ALL_TABLES, CLUSTER, Right
-from flotta_runtime.security.credentials import PRESENTED, KnownCredential, authorization_of
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
+from flotta_runtime.security.client_certificates import is_certificate
+from flotta_runtime.security.credentials import KnownCredential, authorization_of
 from pydantic import SecretStr
 
 from flotta_gateway.dispatch.permissions import Permissions
@@ -43,12 +44,12 @@ def check_token(context: Any, setting: SecretStr | None, permissions: Permission
     """Raise Unauthenticated for a wrong token. Call this before looking at the request."""
     expected = setting.get_secret_value() if setting is not None else ""
     if not expected or (
-        permissions.are_enforced and PRESENTED.get() is not None and not permissions.sends_gateway_token()
+        permissions.are_enforced and permissions.caller().name != ANONYMOUS and not permissions.sends_gateway_token()
     ):
         return  # the permissions of a credential are checked later
     text = authorization_of(context.invocation_metadata()) or ""
     scheme, space, token = text.partition(" ")
-    if text and not space:
+    if text and not space and not is_certificate(text):
         raise Unauthenticated("Bad authorization string")
     if scheme.lower() != "bearer":
         raise Unauthenticated("Request unauthenticated with bearer")

@@ -1,4 +1,4 @@
-"""Creates a cluster's CA, issues the certificates of its machines, and checks those that an operator supplies."""
+"""Creates a cluster's CA, issues the certificates of its machines and clients, and checks those of an operator."""
 
 from __future__ import annotations
 
@@ -56,17 +56,33 @@ def create_ca(name: str, now: datetime) -> CertificateAuthority:
 
 def issue(ca: CertificateAuthority, names: Sequence[str], now: datetime) -> bytes:
     """A certificate and its new key in one PEM text, so that one rename replaces both."""
+    purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    return _issue(ca, names[0], _alternative_names(names), purposes, now)
+
+
+def issue_for_client(ca: CertificateAuthority, name: str, uri: str, now: datetime) -> bytes:
+    """Like `issue`. The certificate names no host and is only for clients, so it cannot pass as a machine's."""
+    names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)])
+    return _issue(ca, name, names, [ExtendedKeyUsageOID.CLIENT_AUTH], now)
+
+
+def _issue(
+    ca: CertificateAuthority,
+    common_name: str,
+    names: x509.SubjectAlternativeName,
+    purposes: Sequence[x509.ObjectIdentifier],
+    now: datetime,
+) -> bytes:
     _require_set_clock(now)
     ca_key = serialization.load_pem_private_key(ca.key.encode(), password=None)
     assert isinstance(ca_key, ec.EllipticCurvePrivateKey)
     key = ec.generate_private_key(ec.SECP256R1())
-    usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
     certificate = (
-        _builder(_name(names[0]), _subject_of(ca), key, now - BACKDATING, now + LIFETIME)
+        _builder(_name(common_name), _subject_of(ca), key, now - BACKDATING, now + LIFETIME)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_alternative_names(names), critical=False)
+        .add_extension(names, critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)
-        .add_extension(usage, critical=False)
+        .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
         .sign(ca_key, hashes.SHA256())
     )
     return certificate.public_bytes(serialization.Encoding.PEM) + _key_pem(key)
