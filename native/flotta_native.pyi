@@ -230,8 +230,29 @@ class RequestRules:
     @staticmethod
     def check_request_id(request_id: str) -> None: ...
     @staticmethod
-    def check_write(is_delete: bool, options: tuple[int, int, bool], value_bytes: int, limit: int) -> None:
-        """`options`: the `ttl_ms`, `if_version_equals` and `if_not_exists` of an `Operation`."""
+    def check_write(
+        is_delete: bool, options: tuple[int, int, bool, bool, int, bool], value_bytes: int, limit: int
+    ) -> None:
+        """`options`: the `ttl_ms`, `if_version_equals`, `if_not_exists`, `default_ttl`, `expire_at_ms` and
+        `keep_expiry` of an `Operation`."""
+    @staticmethod
+    def write_entry(
+        stamp_ms: int,
+        epoch: int,
+        key: bytes,
+        request_id: str,
+        value: bytes,
+        delete: bool,
+        options: tuple[int, int, bool, bool, int, bool],
+        default_ttl_ms: int,
+    ) -> bytes:
+        """The log entry of a checked put or delete. `default_ttl_ms`: that of its table; 0: none."""
+    @staticmethod
+    def txn_entry(stamp_ms: int, epoch: int, key: bytes, request_id: str, txn: bytes, default_ttl_ms: int) -> bytes:
+        """The log entry of a checked transaction, in the oldest version that has its steps."""
+    @staticmethod
+    def resolve_part(message: bytes, default_ttl_ms: int) -> bytes:
+        """A checked `Prepare` or `Decide` for the log: steps have the table's default TTL instead of their flag."""
     @staticmethod
     def node_conditions(is_delete: bool, version: int | None, if_not_exists: bool) -> tuple[int, bool]:
         """The `if_version_equals` and `if_not_exists` of an `Operation` for those of a client."""
@@ -1291,6 +1312,7 @@ class FastPathLanes:
         has_tags: bool = False,
         reserved_keys: frozenset[bytes] = ...,
         no_untimed_ids_at: int | None = None,
+        default_ttl_ms: int = 0,
         now_us: int | None = None,
     ) -> None:
         """Take the shard's writes for one second. `epoch`, `revision_base` and `group_ms` (group time) are those of

@@ -20,6 +20,7 @@ LIMITS = {
     "flotta_cluster.requests.request_checks": {"NAME_BYTES_MAX": "usize"},
     "flotta_cluster.requests.request_limits": {
         "BATCH_GET_BYTES_MAX": "usize",
+        "EXPIRE_AT_MS_MAX": "u64",
         "KEY_BYTES_MAX": "usize",
         "MESSAGE_BYTES_MAX": "usize",
         "POSITION_BYTES_MAX": "usize",
@@ -28,6 +29,7 @@ LIMITS = {
         "SIMPLE_TXN_BYTES_MAX": "usize",
         "SIMPLE_TXN_ITEMS_MAX": "usize",
         "TTL_MS_MAX": "u64",
+        "UNSUPPORTED_TTL_MS": "u64",
     },
     "flotta_cluster.requests.row_digest": {"DIGEST_BYTES": "usize"},
     "flotta_cluster.requests.txn_checks": {"NUMBER_BYTES_MAX": "usize", "RANGES_MAX": "usize", "STEPS_MAX": "usize"},

@@ -7,7 +7,7 @@ import builtins
 import enum
 from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass, field
-from datetime import timedelta, tzinfo
+from datetime import datetime, timedelta, tzinfo
 from typing import Any, Generic, Literal, Protocol
 
 from typing_extensions import TypeVar
@@ -16,6 +16,8 @@ Data = str | bytes | bytearray | memoryview
 """Keys and values; a `str` is encoded as UTF-8."""
 Duration = float | timedelta
 """A number of milliseconds, or a timedelta."""
+Instant = int | datetime
+"""A number of milliseconds since 1970, or a datetime with a time zone."""
 T = TypeVar("T")
 V = TypeVar("V", default=bytes)
 """The type of a table's values."""
@@ -155,6 +157,8 @@ class TableInfo:
     """Whether the table splits by itself when its shards get large or busy."""
     leader_zone: str = ""
     """The zone that should lead the table's shards; empty if there is no preference."""
+    default_ttl_ms: int = 0
+    """The TTL of rows that are written without one; 0 if they never expire."""
 
 
 class _NoDefault(enum.Enum):
@@ -254,6 +258,10 @@ class Put(AnyRequest):
     if_version: int | None = None
     if_absent: bool = False
     request_id: str = ""
+    _: KW_ONLY
+    expire_at: Instant | None = None
+    keep_expiry: bool = False
+    persist: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -89,7 +89,7 @@ def _replay(client: Client, tables: dict[str, _KeptTable]) -> None:
     for _, simultaneous in groupby(writes, key=lambda write: write.time_ms):
         for _, name, row in simultaneous:
             ttl_ms = row.expire_time_ms - row.update_time_ms if row.expire_time_ms else 0
-            client.table(name).put(row.key, row.value, ttl_ms=as_ttl(ttl_ms))
+            client.table(name).put(row.key, row.value, ttl_ms=as_ttl(ttl_ms), persist=not ttl_ms)
         time.sleep(_TICK_S)
 
 

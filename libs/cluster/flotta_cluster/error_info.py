@@ -62,6 +62,8 @@ class ErrorReason(StrEnum):
     """The value to increment is not a whole number."""
     OUT_OF_BOUNDS = "OUT_OF_BOUNDS"
     """An add or an increment would take a counter below its `min`, or above its `max`."""
+    EXPIRY_PASSED = "EXPIRY_PASSED"
+    """The `expire_at` of a write is not after the cluster's time."""
     REQUEST_ID_REUSED = "REQUEST_ID_REUSED"
     """The request id was used for a different write."""
     REQUEST_ID_UNTIMELY = "REQUEST_ID_UNTIMELY"

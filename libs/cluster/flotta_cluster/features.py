@@ -39,6 +39,8 @@ class Feature(enum.Enum):
     LOGGED_RULES = 37, "read-only tables in the logs of their shards"
     CREATION_TIMES = 37, "the step restore"
     BOUNDED_ADDS = 37, "t.add and bounds on increments"
+    EXPIRY_TIMES = 37, "expire_at and keep_expiry"
+    DEFAULT_TTLS = 37, "default TTLs of tables"  # `default_ttl_ms` of table options
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level

@@ -29,6 +29,7 @@ const LANE: Lane = Lane {
     no_untimed_ids_at: None,
     promoted_ms: 100,
     txn_version_max: 3,
+    default_ttl_ms: 0,
     takes_parts: true,
     has_unique_index: false,
     strict_indexes: Vec::new(),
@@ -73,9 +74,10 @@ fn check_write(put: &FastPathWrite) {
     if let Some(write) = Write::of(&put.payload) {
         assert_eq!((write.key, write.value, write.request_id), (key, value, request_id));
         assert_eq!(
-            [write.ttl_ms, write.if_version_equals],
-            [20, 21].map(|field| number_in(operation, field))
+            [write.expire_at_ms, write.if_version_equals],
+            [25, 21].map(|field| number_in(operation, field))
         );
+        assert_eq!(write.ttl_ms, if write.is_extended() { 0 } else { number_in(operation, 20) });
         assert!(value.len() <= LANE.value_bytes_max);
         let may_be_refused = write.delete || write.if_not_exists || write.if_version_equals != 0;
         assert!(!(put.is_certain && may_be_refused));

@@ -40,7 +40,7 @@ pub fn check(entry: &[u8]) {
         // Round trip from the epoch to the end of the request id.
         let epoch_at = entry.len() - args.len() + 1;
         let span = epoch_at..epoch_at + 12 + key.len() + id.len();
-        assert_eq!(txn_entry(stamp_ms, number(entry, epoch_at), key, id, b"")[span.clone()], entry[span]);
+        assert_eq!(txn_entry(stamp_ms, number(entry, epoch_at), key, id, b"", 0)[span.clone()], entry[span]);
     }
 }
 

@@ -7,10 +7,11 @@
 use super::routes::{Route, Table};
 use crate::kv::entry::blake2b;
 use crate::kv::index_compares::digest_of_rows;
+use crate::kv::txn::default_ttl::resolve_within;
 use crate::limits::FINGERPRINT_BYTES;
 use crate::messages::{CrossShardRequest, IndexCompareBuf, IndexCompareBuilder, IndexRead};
 use crate::proto::{bytes_in, bytes_of, put_bytes, Fields};
-use crate::schema::{cross_request, txn, txn_item};
+use crate::schema::{cross_request, cross_table, txn, txn_item};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -40,9 +41,10 @@ impl ShardPart {
 
 pub fn fingerprint(request: &[u8]) -> [u8; FINGERPRINT_BYTES] {
     let mut hashed = Vec::with_capacity(request.len());
-    for field in [cross_request::TABLES, cross_request::ANSWER] {
-        bytes_of(request, field).for_each(|value| put_bytes(&mut hashed, field, value));
+    for table in bytes_of(request, cross_request::TABLES) {
+        put_bytes(&mut hashed, cross_request::TABLES, &resolve_within(table, cross_table::TXN, 0));
     }
+    put_bytes(&mut hashed, cross_request::ANSWER, bytes_in(request, cross_request::ANSWER));
     blake2b(b"cross-shard", [hashed.as_slice()])
 }
 

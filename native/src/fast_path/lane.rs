@@ -38,7 +38,16 @@ pub struct Lane {
     pub time_ms: u64,
     pub stamp_ms: u64,
     pub value_bytes_max: usize,
+    /// Of the table; 0: none.
+    pub default_ttl_ms: u64,
     pub opened_us: u64,
+}
+
+impl Lane {
+    /// `kv.write@2` has the release level of `kv.txn@3`, which an add with a default TTL needs too.
+    pub fn knows_retention(&self) -> bool {
+        self.txn_version_max >= 3
+    }
 }
 
 pub fn fits_indexes(strict_indexes: &[Arc<CurrentEncoder>], key: &[u8], value: &[u8]) -> bool {

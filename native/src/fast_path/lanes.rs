@@ -162,7 +162,7 @@ impl Lanes {
                 stored_ids: StoredIds { none_at: lane.no_untimed_ids_at, until_ms: lane.ids_until_ms },
             })
         });
-        let payload = put.entry(lane.stamp_ms + age_ms);
+        let payload = put.entry(lane.stamp_ms + age_ms, lane.default_ttl_ms);
         let put_txn = put.put_txn(lane);
         Some(FastPathWrite {
             group: lane.group,
@@ -240,6 +240,7 @@ mod tests {
             no_untimed_ids_at: None,
             promoted_ms: 0,
             txn_version_max: 3,
+            default_ttl_ms: 0,
             takes_parts: true,
             has_unique_index: false,
             strict_indexes: Vec::new(),

@@ -3,7 +3,8 @@
 use super::demand::{Demand, DemandFields};
 use super::fields::read;
 use super::refusal::{Checked, Rule};
-use crate::limits::TTL_MS_MAX;
+use crate::kv::entry::Write;
+use crate::limits::{EXPIRE_AT_MS_MAX, TTL_MS_MAX, UNSUPPORTED_TTL_MS};
 use crate::schema::{durability, operation, read_mode, read_options, write_options};
 
 /// The states that a read may see. The default is STRONG: a state with all acknowledged writes.
@@ -74,6 +75,9 @@ pub struct WriteOptions {
     /// As a storage node takes it: 0 is no condition.
     pub if_version_equals: u64,
     pub if_not_exists: bool,
+    pub default_ttl: bool,
+    pub expire_at_ms: u64,
+    pub keep_expiry: bool,
 }
 
 impl WriteOptions {
@@ -84,12 +88,21 @@ impl WriteOptions {
             write_options::TTL_MS,
             write_options::IF_VERSION_EQUALS,
             write_options::IF_NOT_EXISTS,
+            write_options::DEFAULT_TTL,
+            write_options::EXPIRE_AT_MS,
+            write_options::KEEP_EXPIRY,
         ];
-        let [durability, needs_id, ttl_ms, version, if_not_exists] = read(message, numbers)?;
+        let [durability, needs_id, ttl_ms, version, if_not_exists, default_ttl, expire_at_ms, keep_expiry] =
+            read(message, numbers)?;
         Rule::UnknownValue.at_most("durability", durability.number()?, durability::WAL_ASYNC)?;
         Rule::NeedsRequestId.require("request_id", !needs_id.flag()? || has_request_id)?;
         let version = version.is_present().then_some(version.number()?);
-        Ok(WriteOptions::of_client(is_delete, ttl_ms.number()?, version, if_not_exists.flag()?))
+        Ok(WriteOptions {
+            default_ttl: default_ttl.flag()?,
+            expire_at_ms: expire_at_ms.number()?,
+            keep_expiry: keep_expiry.flag()?,
+            ..WriteOptions::of_client(is_delete, ttl_ms.number()?, version, if_not_exists.flag()?)
+        })
     }
 
     /// For a client, version 0 is that of an absent key. A storage node gets an equivalent condition.
@@ -99,7 +112,12 @@ impl WriteOptions {
         version: Option<u64>,
         if_not_exists: bool,
     ) -> WriteOptions {
-        let options = WriteOptions { ttl_ms, if_version_equals: version.unwrap_or(0), if_not_exists };
+        let options = WriteOptions {
+            ttl_ms,
+            if_version_equals: version.unwrap_or(0),
+            if_not_exists,
+            ..WriteOptions::default()
+        };
         match version {
             Some(0) if is_delete => WriteOptions { if_version_equals: u64::MAX, ..options },
             Some(0) => WriteOptions { if_not_exists: true, ..options },
@@ -107,22 +125,60 @@ impl WriteOptions {
         }
     }
 
+    /// Whether the write needs `kv.write@2`.
+    pub fn is_extended(&self) -> bool {
+        self.expire_at_ms != 0 || self.keep_expiry
+    }
+
     /// Check a put or a delete with these options.
     pub fn check(&self, is_delete: bool, value_bytes: usize, value_bytes_max: usize) -> Checked {
         if is_delete {
             Rule::NotForDelete.require("if_not_exists", !self.if_not_exists)?;
             Rule::NotForDelete.require("ttl_ms", self.ttl_ms == 0)?;
+            Rule::NotForDelete.require("default_ttl", !self.default_ttl)?;
+            Rule::NotForDelete.require("expire_at_ms", self.expire_at_ms == 0)?;
+            Rule::NotForDelete.require("keep_expiry", !self.keep_expiry)?;
             return Rule::NotForDelete.require("value", value_bytes == 0);
         }
         Rule::ValueTooLarge.at_most("value", value_bytes, value_bytes_max)?;
-        Rule::NumberTooLarge.at_most("ttl_ms", self.ttl_ms, TTL_MS_MAX)?;
+        if self.is_extended() {
+            let field = if self.keep_expiry { "keep_expiry" } else { "expire_at_ms" };
+            let has_ttl = !matches!(self.ttl_ms, 0 | UNSUPPORTED_TTL_MS);
+            let has_both = self.keep_expiry && self.expire_at_ms != 0;
+            Rule::ExclusiveExpiries.require(field, !has_ttl && !has_both)?;
+            Rule::NumberTooLarge.at_most("expire_at_ms", self.expire_at_ms, EXPIRE_AT_MS_MAX)?;
+        } else {
+            Rule::NumberTooLarge.at_most("ttl_ms", self.ttl_ms, TTL_MS_MAX)?;
+        }
         Rule::ExclusiveConditions.require("if_not_exists", !self.if_not_exists || self.if_version_equals == 0)
     }
 
-    /// The fields for a `flotta.storage.v1.Operation`.
+    /// The log entry of a write with these options, which are checked. `default_ttl_ms`: that of its table.
+    pub fn entry(&self, write: Write<'_>, default_ttl_ms: u64) -> Vec<u8> {
+        let write = Write {
+            ttl_ms: if self.is_extended() { 0 } else { self.ttl_ms },
+            expire_at_ms: self.expire_at_ms,
+            keeps_expiry: self.keep_expiry,
+            if_version_equals: self.if_version_equals,
+            if_not_exists: self.if_not_exists,
+            ..write
+        };
+        write.entry(if self.default_ttl { default_ttl_ms } else { 0 })
+    }
+
+    /// The fields for a `flotta.storage.v1.Operation` that releases up to 0.10.0 ignore.
+    pub fn expiry_fields(&self) -> [(u64, u64); 3] {
+        [
+            (operation::DEFAULT_TTL, self.default_ttl.into()),
+            (operation::EXPIRE_AT_MS, self.expire_at_ms),
+            (operation::KEEP_EXPIRY, self.keep_expiry.into()),
+        ]
+    }
+
+    /// The other fields for a `flotta.storage.v1.Operation`.
     pub fn fields(&self) -> [(u64, u64); 3] {
         [
-            (operation::TTL_MS, self.ttl_ms),
+            (operation::TTL_MS, if self.is_extended() { UNSUPPORTED_TTL_MS } else { self.ttl_ms }),
             (operation::IF_VERSION_EQUALS, self.if_version_equals),
             (operation::IF_NOT_EXISTS, u64::from(self.if_not_exists)),
         ]

@@ -10,6 +10,7 @@ use crate::kv::commit_messages::{read_finish, Decide, Part};
 use crate::kv::entry::{Write, FORMAT};
 use crate::kv::ids::attempt_ms;
 use crate::kv::index::CurrentEncoder;
+use crate::kv::txn::default_ttl::resolve_within;
 use crate::kv::txn::{txn_entry, version_of_txn};
 use crate::proto::{bytes_in, bytes_of, put_bytes, put_number, Fields, Value};
 use crate::schema::{kind, operation, operation_frame, part_request};
@@ -77,6 +78,9 @@ impl<'a> Put<'a> {
                     put.options.if_version_equals = version
                 }
                 (operation::IF_NOT_EXISTS, Value::Number(flag)) => put.options.if_not_exists = flag != 0,
+                (operation::DEFAULT_TTL, Value::Number(flag)) => put.options.default_ttl = flag != 0,
+                (operation::EXPIRE_AT_MS, Value::Number(time_ms)) => put.options.expire_at_ms = time_ms,
+                (operation::KEEP_EXPIRY, Value::Number(flag)) => put.options.keep_expiry = flag != 0,
                 (operation::REQUEST_ID, Value::Bytes(request_id)) => put.request_id = request_id,
                 (operation::TICKET, Value::Number(ticket)) => put.ticket = ticket,
                 _ => return None,
@@ -89,10 +93,13 @@ impl<'a> Put<'a> {
         (is_write && is_routed && id_fits).then_some(put)
     }
 
-    /// Whether neither a stored row nor one of these indexes can refuse the write.
+    /// Whether neither a stored row, the time, nor one of these indexes can refuse the write.
     pub fn is_certain_put(&self, strict_indexes: &[Arc<CurrentEncoder>]) -> bool {
         let is_unconditional = !self.options.if_not_exists && self.options.if_version_equals == 0;
-        self.kind == kind::PUT && is_unconditional && fits_indexes(strict_indexes, self.key, self.value)
+        self.kind == kind::PUT
+            && is_unconditional
+            && !self.options.is_extended()
+            && fits_indexes(strict_indexes, self.key, self.value)
     }
 
     /// The write must fit the lane.
@@ -108,6 +115,10 @@ impl<'a> Put<'a> {
         let is_free = |key: &&[u8]| !lane.reserved_keys.contains(*key);
         // Without reservations, a ticket has none to end.
         if !lane.reserved_keys.is_empty() && (self.ticket != 0 || !is_free(&self.key)) {
+            return false;
+        }
+        let needs_retention = self.options.is_extended() || lane.default_ttl_ms != 0;
+        if needs_retention && !lane.knows_retention() {
             return false;
         }
         let txn_fits = |txn: CheckedTxn<'_>| {
@@ -143,14 +154,15 @@ impl<'a> Put<'a> {
         attempt_ms(self.request_id).is_some_and(|first_ms| first_ms < time_ms)
     }
 
-    pub fn entry(&self, stamp_ms: u64) -> Vec<u8> {
+    pub fn entry(&self, stamp_ms: u64, default_ttl_ms: u64) -> Vec<u8> {
         let Put { epoch, key, value, request_id, .. } = *self;
-        let WriteOptions { ttl_ms, if_version_equals, if_not_exists } = self.options;
-        let step =
-            |name: &[u8]| [&[FORMAT][..], &stamp_ms.to_be_bytes(), &[name.len() as u8], name, value].concat();
+        let entry_of = |name: &[u8], args: &[u8]| {
+            [&[FORMAT][..], &stamp_ms.to_be_bytes(), &[name.len() as u8], name, args].concat()
+        };
+        let step = |name: &[u8]| entry_of(name, &resolve_within(value, part_request::TXN, default_ttl_ms));
         let txn_version = || version_of_txn(bytes_in(value, part_request::TXN));
         match self.kind {
-            kind::TXN => return txn_entry(stamp_ms, epoch, key, request_id, value),
+            kind::TXN => return txn_entry(stamp_ms, epoch, key, request_id, value, default_ttl_ms),
             kind::PREPARE if txn_version() == 3 => return step(b"kv.prepare@5"),
             kind::PREPARE if txn_version() == 2 => return step(b"kv.prepare@4"),
             kind::PREPARE => return step(b"kv.prepare@2"),
@@ -158,21 +170,13 @@ impl<'a> Put<'a> {
             kind::DECIDE | kind::DECIDE_QUERIED if txn_version() == 2 => return step(b"kv.decide@4"),
             kind::DECIDE_QUERIED => return step(b"kv.decide@3"),
             kind::DECIDE => return step(b"kv.decide@2"),
-            kind::FINISH => return step(b"kv.finish@1"),
+            kind::FINISH => return entry_of(b"kv.finish@1", value),
             _ => {}
         }
-        Write {
-            stamp_ms,
-            epoch,
-            delete: self.kind == kind::DELETE,
-            if_not_exists,
-            ttl_ms,
-            if_version_equals,
-            key,
-            request_id,
-            fingerprint: &[],
-            value,
-        }
-        .entry()
+        let delete = self.kind == kind::DELETE;
+        self.options.entry(
+            Write { stamp_ms, epoch, delete, key, request_id, value, ..Write::default() },
+            default_ttl_ms,
+        )
     }
 }

@@ -13,6 +13,7 @@ pub enum Rule {
     UnknownValue,
     NeedsRequestId,
     ExclusiveConditions,
+    ExclusiveExpiries,
     NotForDelete,
     UnusedRevision,
     RevisionInScan,

@@ -351,6 +351,7 @@ impl<'a> Request<'a> {
     pub fn put_into(&self, frame: &mut Vec<u8>, head: &[u8], call: u64, deadline_ms: u64) {
         let [consistency, mode, staleness, revision] = self.read.fields();
         let [ttl, version, absence] = self.write.fields();
+        let [default_ttl, expiry_time, kept_expiry] = self.write.expiry_fields();
         let head_only = (operation::HEAD_ONLY, u64::from(self.head_only));
         let numbers = [
             (operation::CALL, call),
@@ -364,6 +365,9 @@ impl<'a> Request<'a> {
             ttl,
             version,
             absence,
+            default_ttl,
+            expiry_time,
+            kept_expiry,
             (operation::TICKET, self.ticket),
         ];
         let is_scan = matches!(

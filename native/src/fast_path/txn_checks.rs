@@ -4,13 +4,13 @@ use super::fields::{canonical, read_canonical, Field};
 use super::refusal::{Checked, Refusal, Rule, ENCODING};
 use crate::kv::txn::version_of_step;
 use crate::limits::{
-    DIGEST_BYTES, KEY_BYTES_MAX, NUMBER_BYTES_MAX, RANGES_MAX, SIMPLE_TXN_BYTES_MAX, SIMPLE_TXN_ITEMS_MAX,
-    STEPS_MAX, TTL_MS_MAX,
+    DIGEST_BYTES, EXPIRE_AT_MS_MAX, KEY_BYTES_MAX, NUMBER_BYTES_MAX, RANGES_MAX, SIMPLE_TXN_BYTES_MAX,
+    SIMPLE_TXN_ITEMS_MAX, STEPS_MAX, TTL_MS_MAX,
 };
 use crate::proto::{bytes_in, from_zigzag, Fields};
 use crate::schema::{
-    add_step, bounded_add, compare, delete_step, get_step, put_plain, put_step, put_unless, relation,
-    restore_step, step, target, touch_step, txn,
+    add_step, bounded_add, compare, defaulted_step, delete_step, get_step, put_plain, put_step, put_unless,
+    put_until, relation, restore_step, step, target, touch_step, touch_until, txn,
 };
 use std::collections::HashSet;
 
@@ -172,8 +172,25 @@ fn read_step(message: &[u8], value_bytes_max: usize) -> Checked<Item<'_>> {
     let item = match kind {
         step::GET => read_get(content)?,
         step::PUT | step::REWRITE => {
-            let (item, previous) = read_put(content, put_plain::PREVIOUS, value_bytes_max)?;
-            Item { returns_rows: previous.flag()?, fits_part: !previous.is_present(), ..item }
+            let numbers = [
+                put_step::KEY,
+                put_step::VALUE,
+                put_step::TTL_MS,
+                put_plain::PREVIOUS,
+                defaulted_step::DEFAULT_TTL,
+            ];
+            let [key, value, ttl_ms, previous, default_ttl] = read_canonical(content, numbers, &[])?;
+            default_ttl.flag()?;
+            let item = read_row(key, value, value_bytes_max)?;
+            check_ttl(ttl_ms)?;
+            with_previous(item, previous)?
+        }
+        step::PUT_UNTIL => {
+            let numbers = [put_until::KEY, put_until::VALUE, put_until::EXPIRE_AT_MS, put_until::PREVIOUS];
+            let [key, value, expire_at_ms, previous] = read_canonical(content, numbers, &[])?;
+            let item = read_row(key, value, value_bytes_max)?;
+            check_expiry_time(expire_at_ms)?;
+            with_previous(item, previous)?
         }
         step::PUT_UNLESS => {
             let (item, unless_key) = read_put(content, put_unless::UNLESS_KEY, value_bytes_max)?;
@@ -191,14 +208,23 @@ fn read_step(message: &[u8], value_bytes_max: usize) -> Checked<Item<'_>> {
             Item { returns_rows: previous.flag()?, fits_part, ..read_keys(key, Some(range_end))? }
         }
         step::ADD => {
-            let [key, number] = read_canonical(content, [add_step::KEY, add_step::NUMBER], &[])?;
+            let numbers = [add_step::KEY, add_step::NUMBER, defaulted_step::DEFAULT_TTL];
+            let [key, number, default_ttl] = read_canonical(content, numbers, &[])?;
+            default_ttl.flag()?;
             read_add(key, number, value_bytes_max)?
         }
         step::BOUNDED_ADD => read_bounded_add(content, value_bytes_max)?,
         step::TOUCH => {
             let [key, ttl_ms] = read_canonical(content, [touch_step::KEY, touch_step::TTL_MS], &[])?;
             let item = read_keys(key, None)?;
-            Rule::NumberTooLarge.at_most("ttl_ms", ttl_ms.number()?, TTL_MS_MAX)?;
+            check_ttl(ttl_ms)?;
+            item
+        }
+        step::TOUCH_UNTIL => {
+            let [key, expire_at_ms] =
+                read_canonical(content, [touch_until::KEY, touch_until::EXPIRE_AT_MS], &[])?;
+            let item = read_keys(key, None)?;
+            check_expiry_time(expire_at_ms)?;
             item
         }
         _ => return Err(ENCODING),
@@ -206,14 +232,32 @@ fn read_step(message: &[u8], value_bytes_max: usize) -> Checked<Item<'_>> {
     Ok(Item { kind, ..item })
 }
 
-/// All kinds of puts have the same three fields, and a fourth with the number `last`.
+/// A put with a key, a value, a TTL, and a fourth field with the number `last`.
 fn read_put(message: &[u8], last: u64, value_bytes_max: usize) -> Checked<(Item<'_>, Field<'_>)> {
     let numbers = [put_step::KEY, put_step::VALUE, put_step::TTL_MS, last];
     let [key, value, ttl_ms, last] = read_canonical(message, numbers, &[])?;
+    let item = read_row(key, value, value_bytes_max)?;
+    check_ttl(ttl_ms)?;
+    Ok((item, last))
+}
+
+fn read_row<'a>(key: Field<'a>, value: Field<'a>, value_bytes_max: usize) -> Checked<Item<'a>> {
     let item = read_keys(key, None)?;
     Rule::ValueTooLarge.at_most("value", value.bytes()?.len(), value_bytes_max)?;
-    Rule::NumberTooLarge.at_most("ttl_ms", ttl_ms.number()?, TTL_MS_MAX)?;
-    Ok((item, last))
+    Ok(item)
+}
+
+fn with_previous<'a>(put: Item<'a>, previous: Field<'a>) -> Checked<Item<'a>> {
+    Ok(Item { returns_rows: previous.flag()?, fits_part: !previous.is_present(), ..put })
+}
+
+fn check_ttl(ttl_ms: Field<'_>) -> Checked {
+    Rule::NumberTooLarge.at_most("ttl_ms", ttl_ms.number()?, TTL_MS_MAX)
+}
+
+fn check_expiry_time(expire_at_ms: Field<'_>) -> Checked {
+    Rule::Zero.require("expire_at_ms", expire_at_ms.is_present())?;
+    Rule::NumberTooLarge.at_most("expire_at_ms", expire_at_ms.number()?, EXPIRE_AT_MS_MAX)
 }
 
 fn read_add<'a>(key: Field<'a>, number: Field<'a>, value_bytes_max: usize) -> Checked<Item<'a>> {
@@ -224,11 +268,24 @@ fn read_add<'a>(key: Field<'a>, number: Field<'a>, value_bytes_max: usize) -> Ch
 }
 
 fn read_bounded_add(message: &[u8], value_bytes_max: usize) -> Checked<Item<'_>> {
-    let numbers = [add_step::KEY, add_step::NUMBER, bounded_add::TTL_MS, bounded_add::MIN, bounded_add::MAX];
-    let [key, number, ttl_ms, min, max] =
+    let numbers = [
+        add_step::KEY,
+        add_step::NUMBER,
+        bounded_add::TTL_MS,
+        bounded_add::MIN,
+        bounded_add::MAX,
+        bounded_add::EXPIRE_AT_MS,
+        defaulted_step::DEFAULT_TTL,
+    ];
+    let [key, number, ttl_ms, min, max, expire_at_ms, default_ttl] =
         read_canonical(message, numbers, &[bounded_add::MIN, bounded_add::MAX])?;
     let item = read_add(key, number, value_bytes_max)?;
-    Rule::NumberTooLarge.at_most("ttl_ms", ttl_ms.number()?, TTL_MS_MAX)?;
+    check_ttl(ttl_ms)?;
+    default_ttl.flag()?;
+    if expire_at_ms.is_present() {
+        Rule::ExclusiveExpiries.require("expire_at_ms", !ttl_ms.is_present())?;
+        check_expiry_time(expire_at_ms)?;
+    }
     let is_ordered = from_zigzag(min.number()?) <= from_zigzag(max.number()?);
     Rule::ReversedBounds.require("min", is_ordered || !min.is_present() || !max.is_present())?;
     Ok(Item { fits_part: true, ..item })

@@ -20,7 +20,9 @@ pub fn keeps_shard_state(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bo
     let Some((effects, args)) = effects_and_args(entry) else { return false };
     let is_well_formed = match effects.ids {
         None => Some(()),
-        Some(IdCommand::Write1) => Write::of(entry).map(|write| note(write.key, write.request_id)),
+        Some(IdCommand::Write1 | IdCommand::Write2) => {
+            Write::of(entry).map(|write| note(write.key, write.request_id))
+        }
         Some(IdCommand::Txn1 | IdCommand::Txn2 | IdCommand::Txn3) => {
             key_and_id(args).map(|(key, request_id)| note(key, request_id))
         }

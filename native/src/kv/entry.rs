@@ -1,4 +1,5 @@
-//! The log entry of one write, `kv.write@1`: a put or a delete of one key, its conditions, and a request id.
+//! The log entry of one write, `kv.write`: a put or a delete of one key, its conditions, and a request id. Version 2 is
+//! for the puts that have an expiry time, or keep the row's.
 //!
 //! `Write::of` returns `None` for another command, another format or an unknown flag, and for an entry that ends before
 //! its value.
@@ -11,6 +12,7 @@ use crate::proto::append;
 /// (only with a request id), value.
 pub const FORMAT: u8 = 1;
 const NAME: &[u8] = b"kv.write@1";
+const EXTENDED_NAME: &[u8] = b"kv.write@2";
 pub const NAME_AT: usize = 10;
 const ARGS_AT: usize = NAME_AT + NAME.len();
 const EPOCH_AT: usize = ARGS_AT + 1;
@@ -20,6 +22,9 @@ const KEY_BYTES_AT: usize = VERSION_AT + 8;
 const KEY_AT: usize = KEY_BYTES_AT + 4;
 const DELETE: u8 = 1;
 const IF_NOT_EXISTS: u8 = 2;
+/// Version 2 has exactly one of these. With the first, the field of the TTL has the expiry time.
+const EXPIRES_AT: u8 = 4;
+const KEEPS_EXPIRY: u8 = 8;
 
 /// The clock stamp of an entry. 0: the entry has none.
 pub fn stamp_ms(entry: &[u8]) -> u64 {
@@ -80,6 +85,10 @@ pub struct Write<'a> {
     pub delete: bool,
     pub if_not_exists: bool,
     pub ttl_ms: u64,
+    /// Instead of `ttl_ms`; 0: unset.
+    pub expire_at_ms: u64,
+    /// `ttl_ms` is only for a new row.
+    pub keeps_expiry: bool,
     pub if_version_equals: u64,
     pub key: &'a [u8],
     pub request_id: &'a [u8],
@@ -88,13 +97,24 @@ pub struct Write<'a> {
 }
 
 impl<'a> Write<'a> {
-    /// The entry of this write. Its fingerprint is computed here.
-    pub fn entry(&self) -> Vec<u8> {
+    /// Whether it needs version 2.
+    pub fn is_extended(&self) -> bool {
+        self.expire_at_ms != 0 || self.keeps_expiry
+    }
+
+    /// The entry of this write, with a new fingerprint. Without an expiry of its own, the write gets the default TTL,
+    /// which the fingerprint ignores (`txn::default_ttl` says why).
+    pub fn entry(&self, default_ttl_ms: u64) -> Vec<u8> {
         let Write { key, request_id, value, .. } = *self;
-        let flags = (u8::from(self.delete) * DELETE) | (u8::from(self.if_not_exists) * IF_NOT_EXISTS);
+        let flags = (u8::from(self.delete) * DELETE)
+            | (u8::from(self.if_not_exists) * IF_NOT_EXISTS)
+            | (u8::from(self.expire_at_ms != 0) * EXPIRES_AT)
+            | (u8::from(self.keeps_expiry) * KEEPS_EXPIRY);
+        let name = if self.is_extended() { EXTENDED_NAME } else { NAME };
+        let expiry = if self.expire_at_ms != 0 { self.expire_at_ms } else { self.ttl_ms };
         let mut entry =
-            head(self.stamp_ms, NAME, flags, self.epoch, key.len() + request_id.len() + value.len());
-        entry.extend_from_slice(&self.ttl_ms.to_be_bytes());
+            head(self.stamp_ms, name, flags, self.epoch, key.len() + request_id.len() + value.len());
+        entry.extend_from_slice(&expiry.to_be_bytes());
         entry.extend_from_slice(&self.if_version_equals.to_be_bytes());
         entry.extend_from_slice(&(key.len() as u16).to_be_bytes());
         entry.extend_from_slice(&(request_id.len() as u16).to_be_bytes());
@@ -102,6 +122,9 @@ impl<'a> Write<'a> {
         if !request_id.is_empty() {
             entry.extend_from_slice(request_id);
             entry.extend_from_slice(&fingerprint(&entry[ARGS_AT..], value));
+        }
+        if expiry == 0 {
+            entry[TTL_AT..VERSION_AT].copy_from_slice(&default_ttl_ms.to_be_bytes());
         }
         append(&mut entry, value);
         entry
@@ -112,9 +135,12 @@ impl<'a> Write<'a> {
             return None;
         }
         let flags = entry[ARGS_AT];
-        if &entry[NAME_AT..ARGS_AT] != NAME || flags & !(DELETE | IF_NOT_EXISTS) != 0 {
-            return None;
-        }
+        let expiry = number(entry, TTL_AT);
+        let (ttl_ms, expire_at_ms) = match (&entry[NAME_AT..ARGS_AT], flags & !IF_NOT_EXISTS) {
+            (NAME, 0 | DELETE) | (EXTENDED_NAME, KEEPS_EXPIRY) => (expiry, 0),
+            (EXTENDED_NAME, EXPIRES_AT) if expiry != 0 => (0, expiry),
+            _ => return None,
+        };
         let length = |at: usize| usize::from(u16::from_be_bytes([entry[at], entry[at + 1]]));
         let (key, rest) = entry[KEY_AT..].split_at_checked(length(KEY_BYTES_AT))?;
         let (request_id, rest) = rest.split_at_checked(length(KEY_BYTES_AT + 2))?;
@@ -125,7 +151,9 @@ impl<'a> Write<'a> {
             epoch: number(entry, EPOCH_AT),
             delete: flags & DELETE != 0,
             if_not_exists: flags & IF_NOT_EXISTS != 0,
-            ttl_ms: number(entry, TTL_AT),
+            ttl_ms,
+            expire_at_ms,
+            keeps_expiry: flags & KEEPS_EXPIRY != 0,
             if_version_equals: number(entry, VERSION_AT),
             key,
             request_id,
@@ -166,18 +194,22 @@ pub mod tests {
 
     #[test]
     fn put_entry_matches_python() {
-        assert_eq!(put(5, b"key", b"value").entry(), encode(&put(5, b"key", b"value")));
+        assert_eq!(put(5, b"key", b"value").entry(0), encode(&put(5, b"key", b"value")));
         let mortal = Write { ttl_ms: 900, ..put(5, b"key", b"value") };
-        assert_eq!(mortal.entry(), encode(&mortal));
+        assert_eq!(mortal.entry(0), encode(&mortal));
         let guarded = Write { request_id: b"id", ..put(5, b"key", b"value") };
-        let entry = guarded.entry();
-        // flotta_storage.core.writes.fingerprint(0, 0, 0, b"key", b"id", b"value")
+        let entry = guarded.entry(0);
+        // tests/harness/storage/log_entries.py: fingerprint(0, 0, 0, b"key", b"id", b"value")
         let fingerprint = *b"\xc8\x0a\xc1\x19\x06\xec\xf4\xd4\x09\x68\xef\xb0\x05\xbf\x75\x30";
         assert_eq!(
             entry,
             encode(&Write { request_id: b"id", fingerprint: &fingerprint, ..put(5, b"key", b"value") })
         );
-        assert_eq!(Write { epoch: 8, ..guarded }.entry()[KEY_AT..], entry[KEY_AT..], "whatever the epoch is");
+        assert_eq!(
+            Write { epoch: 8, ..guarded }.entry(0)[KEY_AT..],
+            entry[KEY_AT..],
+            "whatever the epoch is"
+        );
     }
 
     pub fn put<'a>(stamp_ms: u64, key: &'a [u8], value: &'a [u8]) -> Write<'a> {
@@ -187,6 +219,8 @@ pub mod tests {
             delete: false,
             if_not_exists: false,
             ttl_ms: 0,
+            expire_at_ms: 0,
+            keeps_expiry: false,
             if_version_equals: 0,
             key,
             request_id: b"",

@@ -10,9 +10,14 @@ use crate::fast_path::refusal::{Refusal, ENCODING};
 use crate::fast_path::reply::Reply;
 use crate::fast_path::request::{self, Kind, Request};
 use crate::fast_path::txn_checks::{self, CheckedTxn};
+use crate::kv::entry::Write;
+use crate::kv::txn::default_ttl::resolve_within;
+use crate::kv::txn::txn_entry;
+use crate::schema::part_request;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+use std::borrow::Cow;
 
 pyo3::create_exception!(flotta_native, Refused, pyo3::exceptions::PyException, "A request is invalid.");
 
@@ -21,6 +26,14 @@ impl From<Refusal> for PyErr {
         let path = item.map_or(field.to_owned(), |(list, place)| format!("{list}[{place}].{field}"));
         Refused::new_err((format!("{rule:?}"), path.trim_end_matches('.').to_owned(), size, limit))
     }
+}
+
+/// In the order of `WriteOptions`.
+type OptionFields = (u64, u64, bool, bool, u64, bool);
+
+fn options_of(fields: OptionFields) -> WriteOptions {
+    let (ttl_ms, if_version_equals, if_not_exists, default_ttl, expire_at_ms, keep_expiry) = fields;
+    WriteOptions { ttl_ms, if_version_equals, if_not_exists, default_ttl, expire_at_ms, keep_expiry }
 }
 
 /// Only a namespace.
@@ -74,14 +87,42 @@ impl RequestRules {
     }
 
     #[staticmethod]
-    fn check_write(
-        is_delete: bool,
-        options: (u64, u64, bool),
-        value_bytes: usize,
-        limit: usize,
-    ) -> PyResult<()> {
-        let (ttl_ms, if_version_equals, if_not_exists) = options;
-        Ok(WriteOptions { ttl_ms, if_version_equals, if_not_exists }.check(is_delete, value_bytes, limit)?)
+    fn check_write(is_delete: bool, options: OptionFields, value_bytes: usize, limit: usize) -> PyResult<()> {
+        Ok(options_of(options).check(is_delete, value_bytes, limit)?)
+    }
+
+    #[staticmethod]
+    #[allow(clippy::too_many_arguments)] // the fields of the entry
+    fn write_entry(
+        stamp_ms: u64,
+        epoch: u64,
+        key: &[u8],
+        request_id: &str,
+        value: &[u8],
+        delete: bool,
+        options: OptionFields,
+        default_ttl_ms: u64,
+    ) -> Vec<u8> {
+        let request_id = request_id.as_bytes();
+        let write = Write { stamp_ms, epoch, delete, key, request_id, value, ..Write::default() };
+        options_of(options).entry(write, default_ttl_ms)
+    }
+
+    #[staticmethod]
+    fn txn_entry(
+        stamp_ms: u64,
+        epoch: u64,
+        key: &[u8],
+        request_id: &str,
+        txn: &[u8],
+        default_ttl_ms: u64,
+    ) -> Vec<u8> {
+        txn_entry(stamp_ms, epoch, key, request_id.as_bytes(), txn, default_ttl_ms)
+    }
+
+    #[staticmethod]
+    fn resolve_part(message: &[u8], default_ttl_ms: u64) -> Cow<'_, [u8]> {
+        resolve_within(message, part_request::TXN, default_ttl_ms)
     }
 
     #[staticmethod]

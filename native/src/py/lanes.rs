@@ -51,7 +51,7 @@ impl FastPathLanes {
         shard_id, group, *, epoch, applied, unlocked, revision_base, group_ms, ids_until_ms, promoted_ms,
         time_ms, stamp_ms, value_bytes_max, takes_parts=false, has_unique_index=false, txn_version_max=2,
         strict_indexes=Vec::new(), shard_index=0, shard_count=0, has_tags=false, reserved_keys=BTreeSet::new(),
-        no_untimed_ids_at=None, now_us=None
+        no_untimed_ids_at=None, default_ttl_ms=0, now_us=None
     ))]
     #[allow(clippy::too_many_arguments)] // the keyword options of the contract
     fn open_lane(
@@ -77,6 +77,7 @@ impl FastPathLanes {
         has_tags: bool,
         reserved_keys: BTreeSet<Vec<u8>>,
         no_untimed_ids_at: Option<u64>,
+        default_ttl_ms: u64,
         now_us: Option<u64>,
     ) -> PyResult<()> {
         let strict_indexes =
@@ -94,6 +95,7 @@ impl FastPathLanes {
             group_ms,
             ids_until_ms,
             no_untimed_ids_at,
+            default_ttl_ms,
             promoted_ms,
             txn_version_max,
             takes_parts,

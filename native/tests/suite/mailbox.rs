@@ -155,7 +155,7 @@ fn awaited_entry_skips_the_delay_once() {
 
 /// A plain write whose proposer has seen the shard at an index.
 fn write(cluster: &mut Cluster, leader: u32, request: u64, applied: u64) {
-    let payload = Write { epoch: 1, key: b"key", value: b"value", ..Write::default() }.entry();
+    let payload = Write { epoch: 1, key: b"key", value: b"value", ..Write::default() }.entry(0);
     let link = 5;
     let group_ms = 0;
     let revision_base = 0;

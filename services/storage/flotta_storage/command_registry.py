@@ -82,6 +82,7 @@ _MIRROR_EFFECTS: Final = _COPY_EFFECTS | Effect.CLEARS_RANGES
 COMMANDS: Final = (
     # Requests of clients
     LogCommand(WRITE, 1, Effect.RECORDS_IDS),
+    LogCommand(WRITE, 2, Effect.RECORDS_IDS, feature=Feature.EXPIRY_TIMES),
     LogCommand(TXN, 1, Effect.RECORDS_IDS),
     LogCommand(TXN, 2, Effect.RECORDS_IDS),
     LogCommand(TXN, 3, Effect.RECORDS_IDS, feature=Feature.CREATION_TIMES),

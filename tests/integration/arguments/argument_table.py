@@ -19,6 +19,8 @@ EXCEPTIONS = """
     Table.put Session.put Put Table.put_many Table.update Table.increment | ttl_ms=None
     Transaction.put Transaction.update Transaction.increment Transaction.add Conditional.put | ttl_ms=None
     Table.increment Transaction.increment Transaction.add Conditional.increment | min=None min=zero max=None
+    Table.put Session.put Put Table.put_many Table.update Table.increment | expire_at=None
+    Transaction.put Transaction.update Transaction.increment Transaction.add Conditional.put | expire_at=None
     Table.scan Snapshot.scan Transaction.scan Index.scan TransactionIndex.scan | offset=None offset=zero
     primatomic.Client.read_memory | offset=None offset=zero
     Index.scan Index.count TransactionIndex.scan TransactionIndex.count | start=empty
@@ -68,6 +70,7 @@ NARROWING: dict[str, Any] = {
     **dict.fromkeys(("dry_run", "keys_only", "head_only", "dead"), True),
     "if_version": 10**9,
     "ttl_ms": 3_600_000,
+    "expire_at": 4_000_000_000_000,
     "min": 10**9,
     "max": -1,
     "length": 5,
@@ -78,6 +81,7 @@ NARROWING: dict[str, Any] = {
 """For an optional argument that selects something, a value that selects less than all. Blanks are compared with it."""
 
 NEUTRAL = """
+    default_ttl default_ttl_ms expire_from keep_expiry
     before job jobs persist return_errors where
     address admin after any_client arguments at atomic attempts_max backoff_ms backoff_ms_max by by_alias bytes_ ca_file
     catch_up catch_up_ms cert_file client_ca_file columns concurrency config consistency coordinator coordinators

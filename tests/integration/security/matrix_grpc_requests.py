@@ -127,6 +127,10 @@ async def _txn(cluster: MatrixCluster, branch: str, step: str) -> Fields:
     fields = await _key_request(cluster, TABLE, step) | {"add": {"number": 1}, "touch": {"ttl_ms": 10**9}}.get(step, {})
     if step in ("rewrite", "put_unless", "restore"):
         fields = {"key": cluster.unique().encode(), "value": VALUE}
+    if step == "put_until":
+        fields = {"key": cluster.unique().encode(), "value": VALUE, "expire_at_ms": 4_000_000_000_000}
+    if step == "touch_until":
+        fields = await _key_request(cluster, TABLE, "touch") | {"expire_at_ms": 4_000_000_000_000}
     if step == "restore":
         fields["create_time_ms"] = 1
     if step == "put_unless":

@@ -137,6 +137,17 @@ async def work(sites, name, *, is_finished=False):
     for adding in (partial(counters.transact, add_in_two_shards), partial(counters.increment, "counter-0", max=9)):
         with nullcontext() if is_finished else pytest.raises(PreconditionFailedError, match="upgrade finish"):
             await adding()
+    await counters.put("asks for the default TTL", "1")
+    for retaining in (
+        partial(counters.put, "until", "1", expire_at=4_000_000_000_000),
+        partial(counters.put, "until", "2", keep_expiry=True),
+        partial(counters.put_many, dict.fromkeys("abcd", "1"), expire_at=4_000_000_000_000),
+        partial(counters.touch, "until", expire_at=4_000_000_000_000),
+        partial(client.set_table_options, counters.name, default_ttl_ms=3_600_000),
+        partial(client.create_table, f"{name}-events", replicas=1, default_ttl_ms=3_600_000),
+    ):
+        with nullcontext() if is_finished else pytest.raises(PreconditionFailedError, match="upgrade finish"):
+            await retaining()
     await client.set_table_options(f"{name}-copy", read_only=True)
     await client.drop_table(f"{name}-copy")
     await rome.admin.context.coordinators.merge_ended_sessions(EndedSessions(started_ms={name: 1}))

@@ -12,6 +12,7 @@ from random import Random
 from typing import Any
 
 from flotta_cluster.requests.row_digest import digest_of_rows
+from flotta_native import RequestRules
 from flotta_proto.flotta import cross_shard_pb2 as cross
 from flotta_proto.flotta.calls_pb2 import CallRound
 from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds, Witness
@@ -637,6 +638,24 @@ def bounded_adds(random: Random, folder: Path) -> Recorded:
     yield "bounded-adds", shard.finish()
 
 
+def expiry_times(random: Random, folder: Path) -> Recorded:
+    """Puts and touches set expiry times, some of which have passed, or keep them. Each is retried later."""
+    clock = Clock()
+    shard = Shard(random, clock, start_of(0, 1, VOTERS, 50_000), folder / "expiries")
+    retries: list[bytes] = []
+    for number in range(60):
+        clock.now_ms += 50
+        key = b"key-%d" % random.randrange(3)
+        until = {"key": key, "expire_at_ms": shard.stamp() + random.choice((-1, 0, 40, 300))}
+        step = random.choice(({"put_until": until}, {"touch_until": until}, {"bounded_add": until}))
+        txn = wire.txn(shard.stamp(), 1, key, b"txn-%d" % number, Txn(success=[step]).SerializeToString(), version=3)
+        options = (0, 0, False, True, *random.choice(((until["expire_at_ms"], False), (0, True))))
+        put = RequestRules.write_entry(shard.stamp(), 1, key, f"put-{number}", b"1", False, options, 120)
+        shard.do(txn, put, *retries)
+        retries = [txn, put]
+    yield "expiry-times", shard.finish()
+
+
 def queues(random: Random, folder: Path) -> Recorded:
     """Takes meet changed markers, ended leases, locks and their own retries, and at last a merge."""
     clock = Clock()
@@ -756,5 +775,6 @@ SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
     360: tightened_indexes,
     370: rules_and_restored_rows,
     371: bounded_adds,
+    372: expiry_times,
 }
 """By seed."""

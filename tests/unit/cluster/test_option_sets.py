@@ -10,6 +10,7 @@ from flotta_cluster import previous_release
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
 from flotta_cluster.features import FLOOR
 from flotta_cluster.tables.table_options import OPTIONS, decode_options, encode_options
+from flotta_coordinator.api.tables_service import OPTION_FEATURES
 from flotta_coordinator.core import state
 from flotta_coordinator.core.commands.copy_commands import RestoredTable
 from flotta_coordinator.core.commands.mirror_commands import CommitMirror
@@ -27,9 +28,10 @@ def test_option_is_declared_everywhere(name):
         places += [CreateTable, models.CreateTableRequest, AsyncClient.create_table, commands.create]
     if option.moves:
         places.append(CommitMirror)
-    assert [place for place in places if name not in inspect.signature(place).parameters] == []
+    spellings = {name, name.removesuffix("_ms")}  # a flag takes a duration with its unit
+    assert [place for place in places if spellings.isdisjoint(inspect.signature(place).parameters)] == []
     assert type(getattr(TableOptions(), name)) is option.kind
-    assert option.level <= FLOOR, "coordinators must refuse a later option until its `Feature` is in use"
+    assert option.level <= FLOOR or name in OPTION_FEATURES, "coordinators must refuse it until its level is in use"
 
 
 def test_level_is_that_of_the_newest_option():

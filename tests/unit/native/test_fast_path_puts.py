@@ -35,11 +35,12 @@ from flotta_proto.flotta.storage_pb2 import (
 from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, PutStep, Step, Txn
 from flotta_proto.kvdb.coordinator_pb2 import IndexField
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_replica.codec import wire_of
 from flotta_replica.machine import Machine
 from flotta_runtime.monitoring.metrics import Metrics
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
-from flotta_storage.core.writes import write_payload
+from flotta_storage.core.writes import decode_write, write_payload
 from flotta_storage.cross_shard.home_commands import decide_payloads
 from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
 from flotta_storage.replicas.replica_table import ReplicaTable
@@ -50,6 +51,7 @@ from flotta_storage.serving.request_links import _RequestLink
 from flotta_storage.txns.txn_command import txn_payload
 from flotta_storage.txns.txn_replies import txn_reply
 
+from tests.harness.storage.log_commands import decode_command
 from tests.unit.native.native_cluster import GROUP, replica
 from tests.unit.native.native_links import TIMEOUT_S, Pair
 
@@ -318,6 +320,40 @@ def test_early_answer_to_a_transaction_equals_the_reply_of_python(node, keys, re
     log += [LogEntry(index, 2, EntryKind.NORMAL, data) for index, data in enumerate([*payloads, payload], first)]
     outcome = machine.apply_many(log)[-1]
     assert reply == txn_reply(request, outcome, None, max(reply.time_ms, GROUP_MS + 3), GROUP_MS)
+
+
+@pytest.mark.parametrize("default_ttl_ms", [0, 900])
+def test_default_ttl_keeps_the_early_answer_and_the_fingerprint(node: Node, default_ttl_ms: int) -> None:
+    """The entries are those of a request with that TTL, and the fingerprints those of a request without one."""
+
+    def txn(**expiry: Any) -> bytes:
+        steps = [{"key": b"k", "value": b"v", **expiry}, {"key": b"own", "ttl_ms": 5}, {"key": b"never"}]
+        return Txn(success=[{"put": fields} for fields in steps]).SerializeToString()
+
+    node.open_lane(shard_count=1, txn_version_max=3, default_ttl_ms=default_ttl_ms)
+    node.send(put(1, default_ttl=True, request_id=NEW_ID))
+    assert [reply.code for reply in node.answered()] == [Status.OK]
+    node.send(write(TXN, 2, value=txn(default_ttl=True), request_id=f"{NEW_ID}2"))
+    assert [reply.code for reply in node.answered()] == [Status.OK]
+    logged_put, logged_txn = (payload for *_, payload in node.applied(3)[1:])
+    plain_put = decode_write(decode_command(write_payload(0, b"k", b"v", False, 1, 0, 0, False, NEW_ID)).args)
+    assert decode_write(decode_command(logged_put).args) == plain_put._replace(ttl_ms=default_ttl_ms)
+    plain_txn = txn_payload(int.from_bytes(logged_txn[1:9]), 1, b"k", f"{NEW_ID}2", txn())
+    assert logged_txn == plain_txn.removesuffix(txn()) + txn(ttl_ms=default_ttl_ms)
+
+
+def test_lane_takes_expiry_times_once_all_replicas_know_them(node: Node) -> None:
+    until = Txn(success=[{"put_until": {"key": b"k", "expire_at_ms": 1}}])
+    writes = [put(1, expire_at_ms=1), put(2, keep_expiry=True), write(TXN, 3, value=until.SerializeToString())]
+    writes.append(step(PREPARE, 4, txn=until))
+    node.open_lane(takes_parts=True, txn_version_max=2)
+    node.send(*writes)
+    assert node.handed_on() == writes
+    node.open_lane(takes_parts=True, txn_version_max=3)
+    node.send(*writes)
+    commands = [wire_of(payload) for *_, payload in node.applied(5)[1:]]
+    assert commands == [b"kv.write@2", b"kv.write@2", b"kv.txn@3", b"kv.prepare@5"]
+    assert [request.call for request in node.undecided.values()] == [1, 2, 3, 4]
 
 
 def test_transactions_that_may_have_another_result_are_undecided(node: Node) -> None:

@@ -15,6 +15,7 @@ from flotta._async.connections import AsyncConnections
 from flotta._async.gateways import AsyncGateways
 from flotta._core import arguments
 from flotta._core.error_fields import in_steps, with_effect
+from flotta._core.expiry import Expiry, expiry_of
 from flotta._core.messages import (
     Request,
     Response,
@@ -33,7 +34,7 @@ from flotta._core.requests.retries import raise_in_doubt, renewed_id
 from flotta._core.session_revisions import SessionRevisions
 from flotta._core.values import UNREAD, Values
 from flotta.errors import FlottaError, OutcomeUnknownError, PayloadTooLargeError, RateLimitedError
-from flotta.models import AnyRequest, Consistency, Delete, Duration, Entry, Get, Put
+from flotta.models import AnyRequest, Consistency, Delete, Duration, Entry, Get, Instant, Put
 
 _RATE_LIMITED = pb.Status.RATE_LIMITED
 BATCH_ITEMS = 1_000  # what a gateway takes by default
@@ -97,6 +98,11 @@ class AsyncCalls:
 
     def encode(self, key: object, value: object) -> bytes:
         return arguments.value(value) if self.values is None else self.values.encode(key, value)
+
+    def expiry(
+        self, ttl_ms: Duration | None, expire_at: Instant | None, keep_expiry: bool = False, persist: bool = False
+    ) -> Expiry:
+        return expiry_of(ttl_ms, expire_at, keep_expiry, persist, self.connections.omitted_expiry)
 
     def decoder(self, is_without_values: bool) -> Values | None:
         return UNREAD if is_without_values and self.values is not None else self.values

@@ -413,6 +413,7 @@ class AsyncClient(AsyncTable[bytes]):
         tags: bool = False,
         grow: bool = False,
         leader_zone: str | None = None,
+        default_ttl_ms: Duration | None = None,
         exist_ok: bool = False,
         timeout_ms: Duration = TABLE_TIMEOUT_MS,
     ) -> TableInfo:
@@ -429,16 +430,16 @@ class AsyncClient(AsyncTable[bytes]):
         With `grow`, the table splits by itself when its shards get large or busy. It starts with 3 shards
         instead of 1, so a conditional commit covers only one key or tag, and `delete_range` is not atomic.
 
-        `leader_zone` is the zone that should lead the table's shards: see `set_table_options`.
+        For `leader_zone` and `default_ttl_ms`, see `set_table_options`.
 
         With `exist_ok`, an existing table is returned, which requires only read permission on it. Its shard and replica
-        counts, `grow` and `leader_zone` may differ from the arguments, because operators can change them.
+        counts and its options may differ from the arguments, because operators can change them.
         AlreadyExistsError is still raised if you ask for `tags` and the table does not have them.
         """
         from flotta._async import table_admin  # most programs manage no tables
 
         name = name_of_table(self._calls, name)
-        options = {"grow": grow, "leader_zone": leader_zone}
+        options = {"grow": grow, "leader_zone": leader_zone, "default_ttl_ms": default_ttl_ms}
         if arguments.flag("exist_ok", exist_ok):
             return await table_admin.ensure(self._calls, name, shards, replicas, tags, timeout_ms, **options)
         made = await table_admin.create(self._calls, name, shards, replicas, tags, timeout_ms, **options)
@@ -453,6 +454,7 @@ class AsyncClient(AsyncTable[bytes]):
         value_bytes_max: int | None = None,
         grow: bool | None = None,
         leader_zone: str | None = None,
+        default_ttl_ms: Duration | None = None,
         timeout_ms: Duration = TABLE_TIMEOUT_MS,
     ) -> TableInfo:
         """Change a table's options and wait until every live node enforces them. Options left as None are unchanged.
@@ -466,12 +468,15 @@ class AsyncClient(AsyncTable[bytes]):
 
         With `leader_zone`, the table's leaders move to that zone in the background, and stay while it is healthy. An
         empty string clears the option. Raises PreconditionFailedError if no storage node is in the zone.
+
+        `default_ttl_ms` is the TTL of the rows that are written without one from now on; 0 removes it. Existing rows
+        keep their expiry times.
         """
         from flotta._async import table_admin
 
         name = name_of_table(self._calls, name)
         options = {"read_only": read_only, "value_bytes_max": value_bytes_max, "grow": grow, "leader_zone": leader_zone}
-        done = await table_admin.set_options(self._calls, name, timeout_ms, **options)
+        done = await table_admin.set_options(self._calls, name, timeout_ms, default_ttl_ms=default_ttl_ms, **options)
         return table_admin.info_of(done.table)
 
     @observed("drop_table", on_named_table)

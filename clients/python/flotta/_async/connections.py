@@ -18,6 +18,7 @@ from flotta._async.channels import CLOSED
 from flotta._async.gateways import AsyncGateways
 from flotta._async.primitives import current_owner, is_gone, run_all
 from flotta._core.arguments import Token
+from flotta._core.expiry import TABLE_DEFAULT
 from flotta._core.fixtures import connection_factory
 from flotta._core.gateway_access import AddressPair, GatewayAccess
 from flotta.errors import UnavailableError
@@ -36,6 +37,7 @@ class AsyncConnections:
     """
 
     _access: tuple[Sequence[str], Tls | None, Token] = ((), None, "")
+    omitted_expiry = TABLE_DEFAULT  # of a write that names none
     is_of_adapter = False  # then its calls are not the program's, which has no way to make them through a transaction
 
     def __init__(self, make: Callable[[], Cluster], addresses: Sequence[str] = (), is_implicit: bool = False) -> None:

@@ -20,7 +20,7 @@ from flotta._core.tracing import add_trace
 from flotta._observers.registry import is_observed
 from flotta._observers.running_calls import note_keys
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
-from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Get, Put, V
+from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Get, Instant, Put, V
 from flotta.transport.pipeline import CALL_BYTES_MAX
 
 _DATA_TYPES = (bytes, str, bytearray, memoryview)  # `isinstance` takes several times as long for the union `Data`
@@ -103,6 +103,9 @@ class AsyncKeyCalls(Generic[V]):
         value: V,
         *,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
+        keep_expiry: bool = False,
+        persist: bool = False,
         if_version: int | None = None,
         if_absent: bool = False,
         request_id: str = "",
@@ -116,6 +119,9 @@ class AsyncKeyCalls(Generic[V]):
         value: Data,
         *,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
+        keep_expiry: bool = False,
+        persist: bool = False,
         if_version: int | None = None,
         if_absent: bool = False,
         request_id: str = "",
@@ -129,6 +135,9 @@ class AsyncKeyCalls(Generic[V]):
         value: V | Data,
         *,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
+        keep_expiry: bool = False,
+        persist: bool = False,
         if_version: int | None = None,
         if_absent: bool = False,
         request_id: str = "",
@@ -136,12 +145,15 @@ class AsyncKeyCalls(Generic[V]):
     ) -> int:
         """Store `value` under `key` and return the new version.
 
-        It replaces the whole row, also with `if_version`. To change a row and keep its TTL and the stored fields that
-        the table's type does not know, use a table's `update`.
+        It replaces the whole row, also with `if_version`. To change a row and keep the stored fields that the table's
+        type does not know, use a table's `update`.
 
-        The key expires after `ttl_ms`; None means never. With `if_absent`, the write raises AlreadyExistsError if the
-        key exists. With `if_version`, it raises VersionMismatchError unless the key has that version; 0 means that the
-        key must not exist.
+        The key expires after `ttl_ms`, at `expire_at`, or with `persist` never. With `keep_expiry`, an existing key
+        keeps its expiry time. Pass at most one of these. Otherwise the table's default TTL applies, if it has one. An
+        `expire_at` that has passed raises InvalidArgumentError with the reason EXPIRY_PASSED.
+
+        With `if_absent`, the write raises AlreadyExistsError if the key exists. With `if_version`, it raises
+        VersionMismatchError unless the key has that version; 0 means that the key must not exist.
 
         `request_id` is your own idempotency key. If another process sends the same write with the same id within ten
         minutes, it gets the same result and the write is applied only once.
@@ -155,7 +167,8 @@ class AsyncKeyCalls(Generic[V]):
             calls, timeout_ms = await calls.admit_upload(len(data), timeout_ms)
         if request_id:
             request_id = calls.connections.scope_request_id(request_id)
-        request = put_request(key, data, ttl_ms, if_version, if_absent, request_id, calls.ids)
+        expiry = calls.expiry(ttl_ms, expire_at, keep_expiry, persist)
+        request = put_request(key, data, expiry, if_version, if_absent, request_id, calls.ids)
         response = await calls.send(request, request_id, timeout_ms)
         if if_version == 0:
             response = answer_to(Put(key, data, if_version=0, if_absent=if_absent), response)

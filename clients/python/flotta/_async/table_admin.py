@@ -146,6 +146,8 @@ def _checked(options: OptionValues) -> OptionValues:
 
 
 def _checked_value(name: str, value: Any) -> object:
+    if name == "default_ttl_ms":
+        return arguments.default_ttl_ms(value)
     option = OPTIONS[name]
     if option.kind is int:
         return arguments.count(name, value, option.maximum, "for the cluster's limit")

@@ -17,14 +17,15 @@ from flotta._async.ranges.range_counts import count_range
 from flotta._async.ranges.typed_scans import filtered
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
-from flotta._core.arguments import callback, data, flag, one_key, touched_ttl_ms
+from flotta._core.arguments import callback, data, flag, one_key
 from flotta._core.error_fields import in_steps, raise_failures
+from flotta._core.expiry import NEVER, touched_expiry, updated_expiry
 from flotta._core.key_ranges import checked_deletion, checked_limit, checked_prefix, checked_range, checked_rewrite
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.paging.queue_filter import queue_filter_for
 from flotta._observers.running_calls import note_keys, note_rows
 from flotta.errors import DecodeError, NoIndexError
-from flotta.models import Call, Consistency, Data, Duration, IndexField, IndexInfo, V
+from flotta.models import Call, Consistency, Data, Duration, IndexField, IndexInfo, Instant, V
 from flotta.rewrite_progress import RewriteProgress
 
 if TYPE_CHECKING:
@@ -354,6 +355,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         *,
         default: bytes,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
         persist: bool = False,
         timeout_ms: Duration | None = None,
     ) -> bytes: ...
@@ -366,6 +368,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         *,
         default: bytes | None = None,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
         persist: bool = False,
         timeout_ms: Duration | None = None,
     ) -> bytes | None: ...
@@ -378,6 +381,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         *,
         default: V,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
         persist: bool = False,
         timeout_ms: Duration | None = None,
     ) -> V: ...
@@ -390,6 +394,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         *,
         default: V | None = None,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
         persist: bool = False,
         timeout_ms: Duration | None = None,
     ) -> V | None: ...
@@ -402,6 +407,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         *,
         default: Any = None,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
         persist: bool = False,
         timeout_ms: Duration | None = None,
     ) -> Any:
@@ -409,14 +415,16 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         `function` must be a plain (not async) function. It is called again if the key is changed concurrently. If the
         key does not exist, the function receives a copy of `default`; without a default, nothing is written and None is
-        returned. The key keeps its expiry time, unless `ttl_ms` sets a new TTL or `persist` removes it.
+        returned. The key keeps its expiry time, unless `ttl_ms` or `expire_at` sets another, or `persist` removes it.
+        A new key expires as in `put`.
 
         Stored JSON fields that the table's type does not know are kept, also in nested objects, and a field that
         `function` leaves alone keeps its stored text. Where that is impossible, InvalidArgumentError is raised.
         """
         from flotta._async.transactions import transact
 
-        updated: V | None = await transact.update(self._calls, key, function, default, ttl_ms, persist, timeout_ms)
+        expiry = updated_expiry(ttl_ms, expire_at, persist, self._calls.connections.omitted_expiry)
+        updated: V | None = await transact.update(self._calls, key, function, default, expiry, timeout_ms)
         return updated
 
     @overload
@@ -531,6 +539,9 @@ class AsyncTable(AsyncKeyCalls[V]):
         entries: Mapping[Any, V],
         *,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | Mapping[Any, Instant | None] | None = None,
+        keep_expiry: bool = False,
+        persist: bool = False,
         if_absent: bool = False,
         atomic: bool = True,
         timeout_ms: Duration | None = None,
@@ -542,6 +553,9 @@ class AsyncTable(AsyncKeyCalls[V]):
         entries: Mapping[Any, Data],
         *,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | Mapping[Any, Instant | None] | None = None,
+        keep_expiry: bool = False,
+        persist: bool = False,
         if_absent: bool = False,
         atomic: bool = True,
         timeout_ms: Duration | None = None,
@@ -553,11 +567,17 @@ class AsyncTable(AsyncKeyCalls[V]):
         entries: Mapping[Any, V | Data],  # keys are Data; `Mapping[Data, …]` would refuse a dict whose keys are all str
         *,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | Mapping[Any, Instant | None] | None = None,
+        keep_expiry: bool = False,
+        persist: bool = False,
         if_absent: bool = False,
         atomic: bool = True,
         timeout_ms: Duration | None = None,
     ) -> None:
         """Store many values atomically. With `if_absent`, raises AlreadyExistsError instead if any of the keys exists.
+
+        The keys expire as in `put`. `expire_at` may also map each key to its own time, or to None if the other
+        arguments apply to that key.
 
         A call is limited to 16 MiB and 10,000 values (5,000 with `if_absent`). Across shards, the limits are 4 MiB and
         64 shards. Above those, or where transactions across shards are not available, such as on a mirror, the call
@@ -571,7 +591,9 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         if isinstance(entries, Mapping):
             note_keys(entries)
-        await bulk_puts.put_many(self._calls, entries, ttl_ms, if_absent, atomic, timeout_ms)
+        times, shared_time = (expire_at, None) if isinstance(expire_at, Mapping) else (None, expire_at)
+        expiry = self._calls.expiry(ttl_ms, shared_time, keep_expiry, persist)
+        await bulk_puts.put_many(self._calls, entries, expiry, times, if_absent, atomic, timeout_ms)
         note_rows(len(entries))
 
     @observed("increment", rows=one_row)
@@ -583,12 +605,14 @@ class AsyncTable(AsyncKeyCalls[V]):
         min: int | None = None,
         max: int | None = None,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
+        persist: bool = False,
         timeout_ms: Duration | None = None,
     ) -> int:
         """Add `by` to the integer stored under `key` and return the new value. A missing key counts as 0.
 
         The value is stored as text, such as `b"42"`. Raises PreconditionFailedError if it is not an integer. If this
-        call creates the key, it expires after `ttl_ms`; None means never. If the sum would be below `min` or above
+        call creates the key, it expires as in `put`. If the sum would be below `min` or above
         `max`, the call raises BoundError and changes nothing.
 
         Unless the table's type is `bytes`, `str` or `int`, the call works like `update`, and raises
@@ -596,7 +620,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         """
         from flotta._core.transactions.counters import add_step
 
-        step = add_step(one_key(key), by, min, max, ttl_ms)
+        step = add_step(one_key(key), by, min, max, self._calls.expiry(ttl_ms, expire_at, persist=persist))
         if (values := self._calls.values) is not None and not values.holds_any_sum:
             from flotta._async.transactions import transact
 
@@ -606,18 +630,25 @@ class AsyncTable(AsyncKeyCalls[V]):
         return await transactions.increment(self._calls, step, timeout_ms)
 
     @observed("touch", rows=int)
-    async def touch(self, key: Data, *, ttl_ms: Duration, timeout_ms: Duration | None = None) -> bool:
-        """Set `key` to expire `ttl_ms` from now. Returns False if the key does not exist."""
+    async def touch(
+        self,
+        key: Data,
+        *,
+        ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> bool:
+        """Set `key` to expire `ttl_ms` from now, or at `expire_at`. Returns False if the key does not exist."""
         from flotta._async.commits import transactions
 
-        return await transactions.touch(self._calls, key, touched_ttl_ms(ttl_ms), timeout_ms)
+        return await transactions.touch(self._calls, key, touched_expiry(ttl_ms, expire_at), timeout_ms)
 
     @observed("persist", rows=int)
     async def persist(self, key: Data, *, timeout_ms: Duration | None = None) -> bool:
         """Remove the TTL of `key`, so that it never expires. Returns False if the key does not exist."""
         from flotta._async.commits import transactions
 
-        return await transactions.touch(self._calls, key, 0, timeout_ms)
+        return await transactions.touch(self._calls, key, NEVER, timeout_ms)
 
     @overload
     async def delete_range(

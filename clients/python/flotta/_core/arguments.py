@@ -301,8 +301,8 @@ def ttl_ms(given: Duration | None, purpose_of_none: str = "for no expiry") -> in
     ms = limit_ms("ttl_ms", given, purpose_of_none, TTL_MS_MAX)
     if ms in EXPIRY_TIMES_MS and not isinstance(given, timedelta):
         raise InvalidArgumentError(
-            f"ttl_ms is {ms}, which is a point in time; it must be the time from now. To keep a key's expiry time, "
-            "use update. For a TTL of over 50 years, pass a timedelta"
+            f"ttl_ms is {ms}, which is a point in time; pass that as expire_at. To keep a key's expiry time, "
+            "pass keep_expiry=True. For a TTL of over 50 years, pass a timedelta"
         )
     return ms
 
@@ -314,13 +314,12 @@ def touched_ttl_ms(given: Duration | None) -> int:
     return ttl_ms(given)
 
 
-def updated_ttl_ms(given: Duration | None, persist: bool) -> int | None:
-    """The TTL of `update`: 0 removes the key's expiry, and None keeps it."""
-    if flag("persist", persist):
-        if given is not None:
-            raise InvalidArgumentError("ttl_ms sets a TTL, and persist=True removes it; pass only one of them")
-        return 0
-    return None if given is None else ttl_ms(given, "to keep the expiry time. To remove it, pass persist=True")
+def default_ttl_ms(given: Duration) -> int:
+    """The default TTL of a table; 0: none."""
+    ms = duration_ms("default_ttl_ms", given, TTL_MS_MAX)
+    if ms in EXPIRY_TIMES_MS and not isinstance(given, timedelta):
+        raise InvalidArgumentError(f"default_ttl_ms is {ms}, which is a point in time; it must be a duration")
+    return ms
 
 
 def as_ttl(ms: int) -> Duration | None:

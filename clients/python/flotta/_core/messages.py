@@ -14,6 +14,7 @@ from typing import Any
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import duplicate_index
+from flotta_cluster.requests.request_limits import TTL_MS_MAX, UNSUPPORTED_TTL_MS
 from flotta_proto.flotta import kv_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.kvdb import gateway_pb2 as pb
@@ -22,6 +23,7 @@ from flotta import errors
 from flotta._core import arguments
 from flotta._core.entry_drafts import entry_in
 from flotta._core.error_fields import with_info
+from flotta._core.expiry import Expiry, expiry_of
 from flotta._core.key_ranges import checked_limit
 from flotta._core.request_ids import WriteIds
 from flotta._core.tracing import add_trace
@@ -49,6 +51,7 @@ _ARGUMENTS = {
     "if_not_exists": "if_absent",
     "if_version_equals": "if_version",
     "ttl_ms": "ttl_ms",
+    "expire_at_ms": "expire_at",
     "max_staleness_ms": "max_staleness_ms",
     "request_id": "request_id",
     "page_token": "token",
@@ -75,7 +78,8 @@ def request_of(operation: Operation, ids: WriteIds | None) -> Request:
     if isinstance(operation, Get):
         return get_request(operation.key, operation.consistency, operation.max_staleness_ms, operation.head_only)
     if isinstance(put := operation, Put):
-        return put_request(put.key, put.value, put.ttl_ms, put.if_version, put.if_absent, put.request_id, ids)
+        expiry = expiry_of(put.ttl_ms, put.expire_at, put.keep_expiry, put.persist)
+        return put_request(put.key, put.value, expiry, put.if_version, put.if_absent, put.request_id, ids)
     if not isinstance(operation, Delete):
         raise errors.InvalidArgumentError(
             f"a request is of type {type(operation).__name__}; it must be Get, Put or Delete"
@@ -93,7 +97,7 @@ def request_of(operation: Operation, ids: WriteIds | None) -> Request:
 def put_request(
     key: Data,
     value: object,
-    ttl_ms: Duration | None,
+    expiry: Expiry,
     version: int | None,
     if_absent: bool,
     own_id: str,
@@ -104,8 +108,7 @@ def put_request(
     if version is not None:
         version = arguments.version(version)
     options = _write_options(put, version, own_id, ids)
-    if ttl_ms is not None:
-        options.ttl_ms = arguments.ttl_ms(ttl_ms)
+    expiry.set_options(options)
     if if_absent or version == 0:
         options.if_not_exists = True
     put.value = arguments.value(value)
@@ -228,6 +231,9 @@ def raise_unless_ok(status: pb.Status, table: str = "") -> None:
         raise errors.RateLimitedError(
             status.message, shard_id=status.shard_id, retry_after_ms=status.retry_after_ms, reason=status.info.reason
         )
+    if status.info.size == UNSUPPORTED_TTL_MS and status.info.limit == TTL_MS_MAX:
+        text = "expire_at and keep_expiry need a later release: upgrade the cluster, then run `flotta upgrade finish`"
+        raise errors.UpgradeRequiredError(text, shard_id=status.shard_id)
     if index := duplicate_index(status):
         raise errors.DuplicateError(status.message, shard_id=status.shard_id, index=index)
     message = _with_argument_names(status.message) or pb.Status.Code.Name(code)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from flotta_cluster.requests.txn_checks import put_of
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._core.transactions.counters import add_in, sum_of
@@ -26,8 +27,8 @@ def refusal_of_sums(
     if values is None or not rows:
         return None
     for step in txn.success:
-        if step.HasField("put"):
-            rows[step.put.key] = step.put.value
+        if (put := put_of(step)) is not None:
+            rows[put.key] = put.value
         elif step.HasField("delete"):
             rows |= {key: None for key in rows if _deletes(step.delete, key)}
         elif (add := add_in(step)) is not None:

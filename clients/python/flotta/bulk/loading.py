@@ -87,6 +87,7 @@ class Loading:
         on_conflict: OnConflict = OnConflict.REFUSE,
         is_same: Callable[[bytes, bytes], bool] = operator.eq,
         unit: str = "line",
+        default_ttl_ms: int = 0,
     ) -> None:
         self.rows = 0
         self.resumed_at = 0
@@ -99,6 +100,7 @@ class Loading:
         self._if_absent = on_conflict is OnConflict.SKIP
         self._is_same = is_same
         self._unit = unit
+        self._default_ttl_ms = default_ttl_ms  # only to compare expiry times; the shards apply it
         self._gateways = tuple(gateways)
         self._journal = journal
         self._timeout_s = timeout_ms / 1000
@@ -254,11 +256,12 @@ class Loading:
         elif self._on_conflict is OnConflict.REFUSE and rows:
             entries = self._retried(lambda: read_entries(self._table, rows, self._attempt_ms))
             for row, entry in zip(rows, entries, strict=True):
+                expiring = row if row.ends_ms(sent_ms) else replace(row, ttl_ms=self._default_ttl_ms)
                 if entry is None or not self._is_same(entry.value, row.value):
                     outcome.refused.append((row, "its key has a different value in the table; --replace overwrites it"))
-                elif extension := extension_of(row, entry, sent_ms, self._now_ms()):
+                elif extension := extension_of(expiring, entry, sent_ms, self._now_ms()):
                     extensions.append((row, extension))
-                elif outlives(entry, row, sent_ms):
+                elif outlives(entry, expiring, sent_ms):
                     outcome.outliving += 1
         return extensions
 

@@ -30,7 +30,7 @@ class Row:
     ttl_ms: int = 0
     """Counts from the time of loading; 0: `expire_time_ms` counts."""
     expire_time_ms: int = 0
-    """Since 1970. If both are 0, the row never expires."""
+    """Since 1970. If both are 0, the table's default TTL applies."""
     warnings: tuple[RowWarning, ...] = ()
 
     def ends_ms(self, now_ms: int) -> int:

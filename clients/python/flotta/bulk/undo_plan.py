@@ -146,7 +146,7 @@ def request_for(revert: Revert, now_ms: int) -> Put | Delete | None:
     ttl_ms = as_ttl(min(target.expire_time_ms - now_ms, TTL_MS_MAX)) if target.expire_time_ms else None
     if create_time_ms:
         return Restore(key, target.value, ttl_ms, if_version, create_time_ms=create_time_ms)
-    return Put(key, target.value, ttl_ms, if_version)
+    return Put(key, target.value, ttl_ms, if_version, persist=ttl_ms is None)
 
 
 def was_deleted(rows: KeyRows) -> bool:

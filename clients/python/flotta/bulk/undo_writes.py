@@ -78,7 +78,8 @@ class UndoWriter:
             elif self.keeps_creation_times:
                 restores[request.key] = request
             else:
-                others.append(Put(request.key, request.value, request.ttl_ms, request.if_version))
+                persist = request.ttl_ms is None
+                others.append(Put(request.key, request.value, request.ttl_ms, request.if_version, persist=persist))
         responses = self._table.batch(others, return_errors=True) if others else ()
         by_key: dict[object, object] = {other.key: response for other, response in zip(others, responses, strict=True)}
         by_key.update(self._restore(restores).items())

@@ -10,13 +10,14 @@ from datetime import UTC, datetime, tzinfo
 from typing import Annotated
 
 from flotta_cluster.queues.cron import ScheduleError, load_zone
+from flotta_cluster.requests.request_limits import TTL_MS_MAX
 from flotta_cluster.text_format import count
 from typer import Option
 
 from flotta._core.plain_text import printable
 from flotta.bulk.records.inference import Column
 from flotta.bulk.records.options import ROW_NUMBER, TIME_TYPES, TYPE_NAMES, ColumnType, RecordOptions
-from flotta.command_line.support import Exit, fail
+from flotta.command_line.support import Exit, duration_ms, fail
 
 SKIPPED_LINES_MAX = 10_000
 
@@ -57,6 +58,12 @@ Comment = Annotated[str, Option("--comment", metavar="TEXT", help="Omit CSV line
 Unescape = Annotated[bool, Option("--unescape", help="Remove the apostrophe that export puts before a formula.")]
 FirstRow = Annotated[
     int, Option("--first-row", metavar="NUMBER", min=0, max=10**18, help="The $row of the first record.")
+]
+ExpireFrom = Annotated[
+    str, Option("--expire-from", metavar="COLUMN", help="Each record expires at this column's time, plus --ttl.")
+]
+Ttl = Annotated[
+    str | None, Option("--ttl", metavar="TIME", help="TTL of each record, e.g. 90d: from now, or from --expire-from.")
 ]
 
 _OFFSET = re.compile(r"[+-](?:[01][0-9]|2[0-3]):[0-5][0-9]")
@@ -135,12 +142,23 @@ def parse_zone(text: str) -> tzinfo | None:
         fail(f"--zone {text!r} is unknown", Exit.USAGE, "for example: UTC, Europe/Oslo or +01:00")
 
 
+def parse_ttl_ms(text: str | None) -> int:
+    ttl_ms = 0 if text is None else duration_ms(text, "--ttl")
+    if ttl_ms > TTL_MS_MAX:
+        fail(f"--ttl {text!r} is too long", Exit.USAGE, f"the limit is {TTL_MS_MAX}ms")
+    return ttl_ms
+
+
 def check_combination(options: RecordOptions) -> None:
     flags = options.csv_flags
     if options.tag:
         flags.append("--tag")
     if options.types:
         flags.append("--type")
+    if options.expire_from:
+        flags.append("--expire-from")
+    if options.ttl_ms:
+        flags.append("--ttl")
     if flags and not options.key:
         hint = "add --key with the columns that identify a record"
         fail(f"these flags apply only to records: {', '.join(flags)}", Exit.USAGE, hint)

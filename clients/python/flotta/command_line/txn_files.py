@@ -12,25 +12,29 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import BinaryIO, Final
 
 from flotta_cluster.ranges import after_prefix
+from flotta_cluster.times import parse_time
 from flotta_cluster.values import NUMBER_MAX
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._core.arguments import EXPIRY_TIMES_MS
+from flotta._core.expiry import Expiry, expire_at_ms
 from flotta.bulk.fields import BadInput, bytes_of
 from flotta.bulk.json_text import parsed, syntax_hint
 from flotta.bulk.splitting import BLOCK_CHARS, Unquoted, escaped_size
 from flotta.bulk.text_lines import encoding_of
+from flotta.errors import InvalidArgumentError
 
 BYTES_MAX: Final = 40 << 20  # enough for 17 MiB of values with every byte escaped, and indentation
 UNQUOTED_CHARS_MAX: Final = 1 << 20  # without white space; a step needs up to 35
 PARTS: Final = {"if": "compares", "then": "success", "else": "failure"}
 """The parts of a file, and their names in the cluster's messages."""
+_EXPIRY_FIELDS: Final = ("ttl_ms", "expire_at", "keep_expiry")
 _STEPS: Final = {
     "get": ("prefix", "everything", "limit"),
-    "put": ("ttl_ms",),
+    "put": _EXPIRY_FIELDS,
     "delete": ("prefix", "everything"),
     "add": ("number", "min", "max"),
-    "touch": ("ttl_ms",),
+    "touch": ("ttl_ms", "expire_at"),
     "persist": (),
 }
 _RELATIONS: Final = {name.lower(): number for name, number in pb.Compare.Relation.items()}
@@ -138,13 +142,11 @@ def _step(fields: Fields, where: str) -> pb.Step:
     _check_names(fields, (kind, "value") if kind == "put" else (kind,), _STEPS[kind], where)
     key = bytes_of(fields, kind, where)
     if kind == "put":
-        ttl_ms = _ttl_ms(fields, where, "Omit it for no expiry") if "ttl_ms" in fields else 0
-        return pb.Step(put=pb.PutStep(key=key, value=bytes_of(fields, "value", where), ttl_ms=ttl_ms))
+        return _expiry(fields, where, "Omit it for the table's default").put_step(key, bytes_of(fields, "value", where))
     if kind == "add":
         return _add_step(fields, key, where)
     if kind == "touch":
-        ttl_ms = _ttl_ms(fields, where, 'To remove a TTL, write {"persist": KEY}')
-        return pb.Step(touch=pb.TouchStep(key=key, ttl_ms=ttl_ms))
+        return _expiry(fields, where, 'To remove a TTL, write {"persist": KEY}', is_required=True).touch_step(key)
     if kind == "persist":
         return pb.Step(touch=pb.TouchStep(key=key))
     end = _range_end(fields, key, where)
@@ -158,8 +160,27 @@ def _add_step(fields: Fields, key: bytes, where: str) -> pb.Step:
     number = _number(fields, "number", where, 1, low=-NUMBER_MAX - 1)
     bounds = {name: _number(fields, name, where, low=-NUMBER_MAX) for name in ("min", "max") if name in fields}
     if bounds:
-        return pb.Step(bounded_add={"key": key, "number": number, **bounds})
-    return pb.Step(add=pb.AddStep(key=key, number=number))
+        return pb.Step(bounded_add={"key": key, "number": number, "default_ttl": True, **bounds})
+    return pb.Step(add=pb.AddStep(key=key, number=number, default_ttl=True))
+
+
+def _expiry(fields: Fields, where: str, advice_for_zero: str, *, is_required: bool = False) -> Expiry:
+    if len(given := [name for name in _EXPIRY_FIELDS if name in fields]) > 1:
+        raise BadInput(f"{where}: {' and '.join(given)} are mutually exclusive")
+    if "expire_at" in fields:
+        return Expiry(at_ms=_expire_at_ms(fields["expire_at"], where))
+    if "ttl_ms" in fields or is_required:
+        return Expiry(_ttl_ms(fields, where, advice_for_zero))
+    return Expiry(keeps=_flag(fields, "keep_expiry", where), is_default=True)
+
+
+def _expire_at_ms(given: object, where: str) -> int:
+    try:
+        return expire_at_ms(parse_time(given) if isinstance(given, str) else given)
+    except InvalidArgumentError as error:
+        raise BadInput(f"{where}: {error}") from error
+    except ValueError as error:
+        raise BadInput(f"{where}: expire_at is {_described(given)}; write ISO 8601 with a time zone") from error
 
 
 def _ttl_ms(fields: Fields, where: str, advice_for_zero: str) -> int:

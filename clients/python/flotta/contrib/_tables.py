@@ -17,6 +17,7 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 import flotta
 from flotta import AlreadyExistsError, FlottaWarning, InvalidArgumentError, NoTableError, WarningCode, split_url
+from flotta._core.expiry import NEVER
 from flotta._core.transactions.outside_calls import refuse_in_transaction, transaction_to_join
 from flotta.urls import parse_url
 
@@ -34,6 +35,7 @@ class SharedTable:
     Get one from `shared_table`. Threads, event loops and forked processes may share it.
 
     In a transaction's function, its calls take effect at once. With `refused_as`, they are refused under that name.
+    They ignore the table's default TTL, because a framework that sets no timeout means "never".
     """
 
     def __init__(self, url: str, timeout_ms: int, refused_as: str = "") -> None:
@@ -44,12 +46,14 @@ class SharedTable:
         self.timeout_ms = parse_url(url).timeout_ms or timeout_ms
         self.client = flotta.Client(self._url, timeout_ms=self.timeout_ms)
         self.client._calls.connections.is_of_adapter = not refused_as
+        self.client._calls.connections.omitted_expiry = NEVER
         self.table = self.client.table(self.name)
 
     @cached_property
     def async_client(self) -> flotta.AsyncClient:
         client = flotta.AsyncClient(self._url, timeout_ms=self.timeout_ms)
         client._calls.connections.is_of_adapter = not self._refused_as
+        client._calls.connections.omitted_expiry = NEVER
         return client
 
     def sibling(self, name: str) -> SharedTable:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, GetStep, Step, Txn
+from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, GetStep, PutStep, PutUntilStep, Step, Txn
 
 STEPS_MAX: Final = 10_000
 """Most compares and steps in one transaction."""
@@ -17,7 +17,7 @@ HOLD_MS_MAX: Final = 1_000
 RESERVE_MARGIN_MS: Final = 250  # a wait for one ends this long before the deadline, so that the client learns why
 KEYED_ANSWER_BYTES_MAX: Final = 64 << 10
 NUMBER_BYTES_MAX: Final = 20  # of the decimal number that an `add` stores
-PUT_KINDS: Final = frozenset(("put", "rewrite", "put_unless", "restore"))
+PUT_KINDS: Final = frozenset(("put", "rewrite", "put_unless", "restore", "put_until"))
 _NO_VERSION: Final = (1 << 64) - 1  # no row has it
 
 
@@ -35,6 +35,12 @@ def describe_bound(key: bytes, value: int, total: int, bound: int) -> str:
 def step_key(step: Step) -> bytes:
     key: bytes = getattr(step, step.WhichOneof("step") or "get").key
     return key
+
+
+def put_of(step: Step) -> PutStep | PutUntilStep | None:
+    """The put of a step that always writes its value, whichever expiry it has."""
+    kind = step.WhichOneof("step")
+    return getattr(step, kind) if kind in ("put", "rewrite", "put_until") else None
 
 
 def point_keys(txn: Txn) -> Iterator[bytes]:

@@ -6,7 +6,7 @@ Creating, altering, backing up, restoring and promoting all follow `OPTIONS`. Pr
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from flotta_proto.flotta.tables_pb2 import OptionSet
@@ -14,8 +14,10 @@ from flotta_proto.kvdb.coordinator_pb2 import TableOptions
 
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import has_tags
-from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import TTL_MS_MAX, VALUE_BYTES_MAX
+from flotta_cluster.times import format_duration
 
 OptionValues = Mapping[str, Any]
 """Values by option name. False, 0 and "" are the defaults."""
@@ -30,9 +32,13 @@ class TableOption(NamedTuple):
     at_creation: bool = True  # a new table can have it
     moves: bool = True  # a planned promotion copies it from the source to the mirror
     maximum: int = (1 << 63) - 1  # of an int
+    text_of: Callable[[Any], str] = str  # the value in its label
 
 
 OPTIONS: Final = {
+    "default_ttl_ms": TableOption(
+        int, Feature.DEFAULT_TTLS.level, "default TTL {}", maximum=TTL_MS_MAX, text_of=format_duration
+    ),
     "grow": TableOption(bool, 17, "grow"),
     "leader_zone": TableOption(str, 21, "leader zone {}", moves=False),
     "read_only": TableOption(bool, 4, "read-only", at_creation=False, moves=False),
@@ -93,7 +99,7 @@ def options_in_words(table_id: str, options: TableOptions) -> list[str]:
         if name == "read_only" and options.HasField("mirror"):
             labels.append(f"first copy of the mirror {options.mirror.name}" if options.mirror.name else "mirror")
         if value:
-            labels.append(OPTIONS[name].label.format(value))
+            labels.append(OPTIONS[name].label.format(OPTIONS[name].text_of(value)))
         if name == "read_only" and options.moved_to:
             labels.append(f"moved to cluster {options.moved_to}")
     return labels

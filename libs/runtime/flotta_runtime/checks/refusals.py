@@ -21,6 +21,7 @@ SENTENCES: Final = {
     "UnknownValue": "{field} has the unknown value {size}",
     "NeedsRequestId": "{field} is empty, but options.require_idempotency needs one",
     "ExclusiveConditions": "{field} and options.if_version_equals are mutually exclusive",
+    "ExclusiveExpiries": "{field} excludes the other fields that say when the row expires",
     "NotForDelete": "{field} does not apply to a delete",
     "UnusedRevision": "{field} has an effect only with options.read_mode READ_YOUR_WRITES; set both",
     "RevisionInScan": "{field} belongs to one shard, and a scan reads them all; leave it 0",

@@ -21,7 +21,10 @@ from google.protobuf.message import Message
 from flotta_runtime.checks.refusals import BrokenRule
 
 _CONTEXT_FIELDS: Final = ("request_id", "tenant_id", "principal")
-_OPTION_FIELDS: Final = ("consistency", "read_mode", "session_revision", "durability", "ttl_ms", "if_not_exists")
+_OPTION_FIELDS: Final = (
+    *("consistency", "read_mode", "session_revision", "durability", "if_not_exists"),
+    *("ttl_ms", "default_ttl", "expire_at_ms", "keep_expiry"),
+)
 _PATHS: Final = {name: f"ctx.{name}" for name in _CONTEXT_FIELDS} | {name: f"options.{name}" for name in _OPTION_FIELDS}
 """Where a client's request has the fields of an `Operation`."""
 

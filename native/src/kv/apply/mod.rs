@@ -169,7 +169,7 @@ pub struct Run<'h> {
     pub answers: Vec<(usize, Answer)>,
     /// For each write, the creation time of the row that it has put, or 0.
     pub created_ms: Vec<u64>,
-    /// Of all entries but writes.
+    /// Of all entries but `kv.write@1`.
     pub changes: Vec<NotedChange>,
     /// Likewise, in the source of a merge: by revision, the stored keys that its target has to copy again.
     pub touched: Vec<(u64, Vec<Vec<u8>>)>,
@@ -246,6 +246,7 @@ impl<'h> Run<'h> {
         let (name, args) = name_and_args(entry).ok_or(Stop::NeedsNewRun)?;
         let answer = match name {
             b"kv.txn@1" | b"kv.txn@2" | b"kv.txn@3" => Answer::Outcome(self.txn(args)?),
+            b"kv.write@2" => Answer::Outcome(self.extended_write(entry)?),
             b"kv.take@1" => Answer::Grants(self.take(args)?),
             b"kv.prepare@1" | b"kv.prepare@2" | b"kv.prepare@3" | b"kv.prepare@4" | b"kv.prepare@5" => {
                 self.prepare(args, version_of(name))?

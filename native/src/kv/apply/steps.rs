@@ -16,7 +16,7 @@ use crate::proto::{
 };
 use crate::schema::{
     add_step, bounded_add, commit_response, compare, delete_step, get_step, put_plain, put_step, put_unless,
-    relation, restore_step, step, step_result, target, touch_step,
+    put_until, relation, restore_step, step, step_result, target, touch_step, touch_until,
 };
 use std::cmp::Ordering;
 
@@ -27,6 +27,7 @@ pub const TOO_MUCH_READ: u8 = 3;
 const ANSWER_TOO_LARGE: u8 = 4;
 const OUT_OF_BOUNDS: u8 = 9;
 pub const REFUSED_ELSEWHERE: u8 = 10;
+const EXPIRY_PASSED: u8 = 20;
 
 enum StepError {
     /// A `StepFailure` and its key.
@@ -169,12 +170,12 @@ impl<'r, 'h, 'a> Steps<'r, 'h, 'a> {
     fn step(&mut self, item: &Item<'a>) -> StepResult<()> {
         match item.kind {
             step::GET => self.get(item),
-            step::PUT | step::REWRITE => self.put(item),
+            step::PUT | step::REWRITE | step::PUT_UNTIL => self.put(item),
             step::PUT_UNLESS => self.put_unless(item),
             step::RESTORE => self.restore(item),
             step::DELETE => self.delete(item),
             step::ADD | step::BOUNDED_ADD => self.add(item),
-            step::TOUCH => self.touch(item),
+            step::TOUCH | step::TOUCH_UNTIL => self.touch(item),
             _ => Err(Stop::Malformed("the kind of a step").into()),
         }
     }
@@ -216,7 +217,7 @@ impl<'r, 'h, 'a> Steps<'r, 'h, 'a> {
         let live = live.map(|row| row.head);
         let expire_ms = match live {
             Some(head) if item.kind == step::REWRITE => head.expire_ms,
-            _ => self.run.expiry_after(number_in(item.message, put_step::TTL_MS))?,
+            _ => self.expiry_of(item)?,
         };
         let head = self.run.head_after(live, expire_ms);
         self.set(place, Some(Row::new(head, bytes_in(item.message, put_step::VALUE))));
@@ -227,7 +228,7 @@ impl<'r, 'h, 'a> Steps<'r, 'h, 'a> {
         let (_, obstacle) = self.read(bytes_in(item.message, put_unless::UNLESS_KEY))?;
         if obstacle.is_none() {
             let (place, live) = self.read(item.key)?;
-            let expire_ms = self.run.expiry_after(number_in(item.message, put_step::TTL_MS))?;
+            let expire_ms = self.expiry_of(item)?;
             let head = self.run.head_after(live.map(|row| row.head), expire_ms);
             self.set(place, Some(Row::new(head, bytes_in(item.message, put_step::VALUE))));
             put_number(&mut self.result, step_result::COUNT, 1);
@@ -237,7 +238,7 @@ impl<'r, 'h, 'a> Steps<'r, 'h, 'a> {
 
     fn restore(&mut self, item: &Item<'a>) -> StepResult<()> {
         let (place, live) = self.read(item.key)?;
-        let expire_ms = self.run.expiry_after(number_in(item.message, restore_step::TTL_MS))?;
+        let expire_ms = self.expiry_of(item)?;
         let mut head = self.run.head_after(live.map(|row| row.head), expire_ms);
         let create_ms = number_in(item.message, restore_step::CREATE_TIME_MS);
         if create_ms != 0 {
@@ -285,7 +286,7 @@ impl<'r, 'h, 'a> Steps<'r, 'h, 'a> {
         let live = live.map(|row| row.head);
         let expire_ms = match live {
             Some(head) => head.expire_ms,
-            None => self.run.expiry_after(number_in(item.message, bounded_add::TTL_MS))?,
+            None => self.expiry_of(item)?,
         };
         let head = self.run.head_after(live, expire_ms);
         self.set(place, Some(Row::new(head, sum.to_string().as_bytes())));
@@ -295,12 +296,26 @@ impl<'r, 'h, 'a> Steps<'r, 'h, 'a> {
 
     fn touch(&mut self, item: &Item<'a>) -> StepResult<()> {
         let (place, Some(row)) = self.read(item.key)? else { return Ok(()) };
+        let expire_ms = self.expiry_of(item)?;
         spend(&mut self.rewritten_bytes, row.value().len(), TOO_MUCH_READ)?;
-        let expire_ms = self.run.expiry_after(number_in(item.message, touch_step::TTL_MS))?;
         let head = self.run.head_after(Some(row.head), expire_ms);
         self.set(place, Some(Row::new(head, row.value())));
         put_number(&mut self.result, step_result::COUNT, 1);
         Ok(())
+    }
+
+    /// The expiry time that a step asks for; 0: none.
+    fn expiry_of(&self, item: &Item<'a>) -> StepResult<u64> {
+        let number = |field| number_in(item.message, field);
+        let (ttl_ms, expire_at_ms) = match item.kind {
+            step::PUT_UNTIL => (0, number(put_until::EXPIRE_AT_MS)),
+            step::TOUCH => (number(touch_step::TTL_MS), 0),
+            step::TOUCH_UNTIL => (0, number(touch_until::EXPIRE_AT_MS)),
+            step::ADD | step::BOUNDED_ADD => (number(bounded_add::TTL_MS), number(bounded_add::EXPIRE_AT_MS)),
+            _ => (number(put_step::TTL_MS), 0),
+        };
+        let expire_ms = self.run.expiry_of(ttl_ms, expire_at_ms)?;
+        expire_ms.ok_or_else(|| StepError::Refused([&[EXPIRY_PASSED], item.key].concat()))
     }
 
     /// The place of a key, and its live row. Only the first row that is found under a key counts as read.

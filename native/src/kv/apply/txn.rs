@@ -1,5 +1,6 @@
 //! `kv.txn`: compares, and then one of two lists of steps. All changes happen at one revision, or none does.
-//! Version 2 adds the steps `rewrite` and `put_unless`, and version 3 `restore` and `bounded_add`.
+//! Version 2 adds the steps `rewrite` and `put_unless`, and version 3 `restore`, `bounded_add`, `put_until` and
+//! `touch_until`.
 
 use super::locks::{lock_key, Footprint};
 use super::request_ids::{Earlier, RequestId};

@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from datetime import timedelta
 from typing import Any, Final, NamedTuple
 
 import grpc.aio
@@ -29,6 +28,7 @@ from flotta._async.gateways import AsyncGateways
 from flotta._async.indexes.index_calls import list_statuses, send_query, send_sum
 from flotta._async.queues.queue_stats import read_queue_page
 from flotta._async.scans import AsyncPager
+from flotta._core.expiry import Expiry
 from flotta._core.messages import get_request, put_request, raise_unless_read, version_of
 from flotta._core.request_ids import WriteIds
 from flotta._core.requests.attempts import Attempts
@@ -178,10 +178,9 @@ class KeyClient:
 
     async def put(self, token: str, table: str, key: bytes, value: bytes, ttl_ms: int, version: int) -> None:
         """Replace this version; 0: there is no such key yet. Raises VersionMismatch if there is another one."""
-        ttl = timedelta(milliseconds=ttl_ms) if ttl_ms else None  # the SDK takes a large number for a point in time
         async with self._value_slot():
             with self.sdk_calls(token, table) as calls:
-                request = put_request(key, value, ttl, version, if_absent=False, own_id="", ids=calls.ids)
+                request = put_request(key, value, Expiry(ttl_ms), version, if_absent=False, own_id="", ids=calls.ids)
                 version_of(await calls.send(request, "", None))
 
     async def rewrite(self, token: str, table: str, key: bytes, value: bytes | None, version: int) -> None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from flotta_cluster.cluster_limits import REPLICATION_FACTOR_MAX, SHARDS_MAX
-from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import TTL_MS_MAX, VALUE_BYTES_MAX
 from pydantic import Field, StrictBool, StrictInt, StrictStr
 
 from flotta_admin.models.base import Answer, ConfigState, CountOfShards, Epoch, Leader, Replicas, Request
+
+_DEFAULT_TTL = "The TTL of rows that the SDK writes without one from now on; 0: they never expire."
 
 
 class Table(Answer):
@@ -28,6 +30,7 @@ class Table(Answer):
     mirror: bool = Field(description="Whether it follows a table in another cluster; only that table accepts writes.")
     grow: bool = Field(description="Whether it splits by itself when its shards get large or busy.")
     leader_zone: str = Field(description="The zone that should lead its shards; empty: no preference.")
+    default_ttl_ms: int = Field(description="The TTL of rows that the SDK writes without one; 0: they never expire.")
 
 
 class TableShard(Answer):
@@ -66,6 +69,7 @@ class CreateTableRequest(Request):
         description="Split the table when its shards get large or busy. It starts with 3 shards instead of 1.",
     )
     leader_zone: str = Field(default="", max_length=128, description="The zone that should lead its shards.")
+    default_ttl_ms: StrictInt = Field(default=0, ge=0, le=TTL_MS_MAX, description=_DEFAULT_TTL)
 
 
 class TableOptionsRequest(Request):
@@ -83,6 +87,7 @@ class TableOptionsRequest(Request):
     leader_zone: str | None = Field(
         default=None, max_length=128, description="The zone that should lead its shards; empty: no preference."
     )
+    default_ttl_ms: StrictInt | None = Field(default=None, ge=0, le=TTL_MS_MAX, description=_DEFAULT_TTL)
 
 
 class DroppedTable(Answer):

@@ -26,6 +26,7 @@ from flotta_coordinator.api.space_check import reserve_space
 from flotta_coordinator.api.tables_service import (
     ANSWER_MS,
     LOOK_AGAIN_MS,
+    check_option_features,
     is_done,
     wait_for_leaders,
     wait_for_nodes_to_follow,
@@ -206,6 +207,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         options = without_defaults(decode_options(request.options))
         if staying := sorted(options.keys() - moving_options(options).keys()):
             raise InvalidArgument(f"options: {staying[0]} does not move with a table")
+        check_option_features(self._member, options)
         command = mirror_commands.CommitMirror(request.table_id, request.began, request.moved_at, **options)
         _check_indexes_built(self._member, self._member.store.state().tables.get(request.table_id))
         return _answer(await self._submit(command))

@@ -20,6 +20,7 @@ from flotta_coordinator.api import split_switch
 from flotta_coordinator.api.indexes_service import has_restored_indexes, omit_unusable_options
 from flotta_coordinator.api.space_check import check_split_space, reserve_space
 from flotta_coordinator.api.tables_service import (
+    check_option_features,
     wait_for_nodes_to_follow,
 )
 from flotta_coordinator.api.wait_for_nodes import submit_with_nodes
@@ -216,6 +217,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     async def RestoreTables(self, request: pb.RestoreTablesRequest, context: Context) -> pb.OrderResponse:
         for table in request.tables:
             omit_unusable_options(self._member, table.indexes)
+            check_option_features(self._member, table.options.names)
         command = wire.restore_tables(request)
         sizes = {table.name: table.file_bytes for table in request.tables}
         with reserve_space(self._member, command, "the restore", lambda state: table_needs(state, sizes)):

@@ -9,7 +9,7 @@ undo a change that another caller made meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -51,6 +51,7 @@ from flotta_coordinator.member import (
 )
 
 GROWING_SHARDS = 3  # a growing table never has the guarantees of a single shard, so no program can rely on them
+OPTION_FEATURES = {"default_ttl_ms": Feature.DEFAULT_TTLS}  # the options that the previous release lacks
 LOOK_AGAIN_MS = 20
 ANSWER_MS = 200  # part of the caller's time that is kept for the answer
 
@@ -92,6 +93,7 @@ class TablesService(TableCreatingService, tables_pb2_grpc.TablesServicer):
             if not OPTIONS[option].at_creation:
                 raise InvalidArgument(f"options: {option} can be set only after the table is created")
         await member.ready_session()
+        check_option_features(member, options)
         if "grow" in options and table.num_shards <= 1:
             table.num_shards = GROWING_SHARDS
         size = (table.num_shards or 1, table.replication_factor or self._replicas)
@@ -129,6 +131,7 @@ class TablesService(TableCreatingService, tables_pb2_grpc.TablesServicer):
         member = self._member
         options = decode_options(request.options)
         await member.ready_session()
+        check_option_features(member, options)
         state = await member.fresh(context)
         table = state.table_named(request.name)
         if table is None:
@@ -240,6 +243,14 @@ def is_done(member: CoordinatorMember, command: ClusterCommand) -> bool:
     """Whether the command changes nothing, like a repeated create with the same token. Such a command is not logged."""
     result = apply(member.store.state(), command, member.pipeline.now_ms())
     return isinstance(result, Applied) and not result.changed
+
+
+def check_option_features(member: CoordinatorMember, options: Container[str]) -> None:
+    """Refuse an option that some process does not know. The planner may move a shard to any node."""
+    for option, feature in OPTION_FEATURES.items():
+        if option in options:
+            check_coordinators(member, feature)
+            check_nodes(member, living_nodes(member.store.state()), feature)
 
 
 def check_coordinators(member: CoordinatorMember, feature: Feature) -> None:

@@ -17,6 +17,7 @@ class OptionFields:
 
     grow: bool = later(False)  # the planner may split the table
     leader_zone: str = later("")  # the planner keeps its leaders in this zone
+    default_ttl_ms: int = later(0)  # for the writes that ask for it; 0: none
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -25,3 +26,4 @@ class OptionChanges:
 
     grow: bool | None = later(None)
     leader_zone: str | None = later(None)
+    default_ttl_ms: int | None = later(None)

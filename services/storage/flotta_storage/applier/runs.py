@@ -28,7 +28,7 @@ from flotta_storage.core.ledger import decode_ledger
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state
 from flotta_storage.core.write_runs import WriteResults
-from flotta_storage.core.writes import WRITE, WriteKind, WriteResult, decode_write
+from flotta_storage.core.writes import EXTENDED_WRITE, WRITE, WriteKind, WriteResult, decode_write
 from flotta_storage.indexes.maintenance import entry_writes, first_obstacle, rows_of_part, rows_under
 from flotta_storage.indexes.refusals import REFUSALS
 from flotta_storage.indexes.run_checks import all_fit, passes_unique, row_versions
@@ -49,7 +49,7 @@ def apply_run(view: View, kept: KeptRows, payloads: Sequence[bytes], revision: i
     catalog = decode_catalog(catalog_row)
     has_range_locks = any(part.has_ranges for part in decode_ledger(kept[keys.LEDGER_KEY]).parts)
     is_checked_alone = has_range_locks or isinstance(view, CorruptView)
-    if is_checked_alone or (catalog.unique and _name_of(payloads[0]) != WRITE):
+    if is_checked_alone or (catalog.unique and (_name_of(payloads[0]) != WRITE or _is_extended_write(payloads[0]))):
         payloads = payloads[:1]
     made = _apply(view, kept, payloads, revision, now_ms)
     if is_checked_alone or not _cannot_object(cast(LiveView, view), kept, catalog, payloads, made):
@@ -85,13 +85,13 @@ def _apply(view: View, kept: KeptRows, payloads: Sequence[bytes], revision: int,
             kept_rows[keys.SHARD_KEY] = encode_state(replace(state, has_ledger=True))
         puts += kept_rows.items()
     answers = run.answers
-    results = [_result_of(answers.get(position)) for position in range(run.count)]
+    results = [_result_of(answers.get(position), payloads[position]) for position in range(run.count)]
     return BulkResult(puts, run.deletes, results, run.now_ms, kept_rows, [NotedChange(*note) for note in run.changes])
 
 
-def _result_of(answer: OutcomeFields | bytes | list[OutcomeFields | None] | None) -> Any:
+def _result_of(answer: OutcomeFields | bytes | list[OutcomeFields | None] | None, payload: bytes) -> Any:
     if isinstance(answer, tuple):
-        return txn_outcome(answer)
+        return _write_result(answer) if _is_extended_write(payload) else txn_outcome(answer)
     if isinstance(answer, bytes):
         return Verdict.FromString(answer)
     if isinstance(answer, list):
@@ -99,12 +99,14 @@ def _result_of(answer: OutcomeFields | bytes | list[OutcomeFields | None] | None
     return None
 
 
+def _write_result(answer: OutcomeFields) -> WriteResult:
+    kind, decided_at, encoded, is_duplicate = answer
+    version = int.from_bytes(encoded[:_VERSION_BYTES], "big")
+    return WriteResult(WriteKind(kind), decided_at, version, is_duplicate, encoded[_VERSION_BYTES:])
+
+
 def _result_of_writes(state: ShardState, run: AppliedRun, payloads: Sequence[bytes], revision: int) -> BulkResult:
-    others = {}
-    for position, answer in run.answers.items():
-        kind, decided_at, encoded, is_duplicate = cast(OutcomeFields, answer)
-        version = int.from_bytes(encoded[:_VERSION_BYTES], "big")
-        others[position] = WriteResult(WriteKind(kind), decided_at, version, is_duplicate, encoded[_VERSION_BYTES:])
+    others = {position: _write_result(cast(OutcomeFields, answer)) for position, answer in run.answers.items()}
     results = WriteResults(range(revision, revision + run.count), others, run.created_ms)
     puts = run.puts
     if state.stage is Stage.SOURCE:
@@ -164,6 +166,10 @@ def _add_index_entries(view: View, catalog: IndexCatalog, made: BulkResult) -> N
             made.deletes.append(entry)
         else:
             made.puts.append((entry, value))
+
+
+def _is_extended_write(payload: bytes) -> bool:
+    return payload.startswith(EXTENDED_WRITE, NAME_AT)
 
 
 def _name_of(payload: bytes) -> str:

@@ -214,6 +214,7 @@ def _rules(shard_map: ShardMap, table_ids: Iterable[str]) -> dict[str, TableRule
                 mirror_stopped=options.mirror.rolled_back,
                 moved=bool(options.moved_to),
                 is_kept=options.HasField("kept"),
+                default_ttl_ms=options.default_ttl_ms,
             )
     return rules
 

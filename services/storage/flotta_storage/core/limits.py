@@ -45,6 +45,7 @@ class TableRule:
     mirror_stopped: bool = False  # its source may have lost rows that it has, so it takes nothing from there
     moved: bool = False  # another cluster takes the table over, with its locks; `read_only` is then set, too
     is_kept: bool = False  # it has rows that a mirror has removed; `read_only` is then set, too
+    default_ttl_ms: int = 0  # for the writes that ask for it; 0: none
 
     @property
     def is_mirror(self) -> bool:
@@ -99,11 +100,16 @@ def check_read(consistency: int, read_mode: int) -> Refusal | None:
     return _refusal_of(RequestRules.check_read, consistency, read_mode)
 
 
+def write_options(request: Operation) -> tuple[int, int, bool, bool, int, bool]:
+    """The conditions and the expiry of a put or a delete, as `RequestRules` takes them."""
+    conditions = (request.if_version_equals, request.if_not_exists)
+    return (request.ttl_ms, *conditions, request.default_ttl, request.expire_at_ms, request.keep_expiry)
+
+
 def check_write(request: Operation, value_bytes: int, limits: Limits) -> Refusal | None:
     """Check the fields of a put or a delete, but for its key. `value_bytes` saves a copy of the value."""
-    options = (request.ttl_ms, request.if_version_equals, request.if_not_exists)
     try:
-        RequestRules.check_write(request.kind == DELETE, options, value_bytes, limits.value_bytes_max)
+        RequestRules.check_write(request.kind == DELETE, write_options(request), value_bytes, limits.value_bytes_max)
         RequestRules.check_request_id(request.request_id)
     except Refused as refused:
         return Refusal.of_native(refused, limits.table)

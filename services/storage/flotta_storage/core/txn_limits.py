@@ -30,6 +30,7 @@ class StepFailure(enum.IntEnum):
     INVALID_ROW = 8  # like UNINDEXABLE, but also with the field and the key
     OUT_OF_BOUNDS = 9  # followed by the counter, the sum and the bound, each in digits and with a space, and the key
     ELSEWHERE = 10  # of a decide; followed by the `Status` with which another shard has refused an add
+    EXPIRY_PASSED = 20
 
 
 INDEX_FAILURES: Final = (StepFailure.DUPLICATE, StepFailure.UNINDEXABLE, StepFailure.QUEUE_ROW, StepFailure.INVALID_ROW)

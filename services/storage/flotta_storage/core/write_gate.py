@@ -21,7 +21,12 @@ from flotta_storage.core.index_catalog import IndexSpec
 from flotta_storage.core.limits import Limits, Refusal, TableRule
 
 _NO_RULE: Final = TableRule("")
-_STEP_FEATURES: Final = {"restore": Feature.CREATION_TIMES, "bounded_add": Feature.BOUNDED_ADDS}
+_STEP_FEATURES: Final = {
+    "restore": Feature.CREATION_TIMES,
+    "bounded_add": Feature.BOUNDED_ADDS,
+    "put_until": Feature.EXPIRY_TIMES,
+    "touch_until": Feature.EXPIRY_TIMES,
+}
 """The steps that `kv.txn@3` has added. Their features have the same level."""
 _NO_TAGS: Final = Refusal("table", "table must have tags to hold queues")
 _UNIQUE_INDEX: Final = Refusal(
@@ -82,6 +87,9 @@ class WriteGate(NamedTuple):
 
     def missing_feature(self, txn: Txn, version: int) -> Feature | None:
         """The feature of a step that some replica may not know. `version`: that of `kv.txn` which `txn` needs."""
+        may_lack_adds = self.rule.default_ttl_ms and not self.knows(Feature.DEFAULT_TTLS)
+        if may_lack_adds and any(step.add.default_ttl for step in (*txn.success, *txn.failure)):
+            return Feature.DEFAULT_TTLS  # with a TTL, such a step is logged as a `bounded_add`
         if version <= _txn_version_max(self.level):
             return None
         kinds = {step.WhichOneof("step") for step in (*txn.success, *txn.failure)}

@@ -1,8 +1,8 @@
-"""The arguments and results of `kv.write@1`.
+"""The arguments and results of `kv.write`; `native/src/kv/entry.rs` makes its entries.
 
 Arguments are one flat frame, read with one unpack and four slices, because that is done for every write: flags, epoch,
 ttl_ms, if_version_equals, key length, request id length, key, request id, fingerprint, value. Invariant: the
-fingerprint is there exactly when the request id is.
+fingerprint is there exactly when the request id is. Version 2 has the last two flags.
 """
 
 from __future__ import annotations
@@ -18,13 +18,16 @@ from flotta_replica.dedup import FINGERPRINT_BYTES
 
 WRITE: Final = "kv.write"
 WRITE_VERSION: Final = 1
+EXTENDED_WRITE: Final = wire_name(WRITE, 2)
 
 HEADER = struct.Struct(">BQQQHH")
 _WIRE = wire_name(WRITE, WRITE_VERSION)
 _BOTH_HEADS = struct.Struct(HEAD.format + f"{len(_WIRE)}s" + HEADER.format[1:])
 DELETE = 1
 IF_NOT_EXISTS = 2
-_KNOWN_FLAGS = DELETE | IF_NOT_EXISTS
+EXPIRES_AT = 4  # the field of the TTL has the expiry time
+KEEPS_EXPIRY = 8
+_KNOWN_FLAGS = DELETE | IF_NOT_EXISTS | EXPIRES_AT | KEEPS_EXPIRY
 _new = tuple.__new__  # as calling a NamedTuple, in half the time
 
 
@@ -41,6 +44,8 @@ class Write(NamedTuple):
     if_not_exists: bool = False
     request_id: bytes = b""
     fingerprint: bytes = b""
+    expire_at_ms: int = 0  # instead of `ttl_ms`
+    keeps_expiry: bool = False  # `ttl_ms` is only for a new row
 
 
 class WriteKind(enum.IntEnum):
@@ -55,6 +60,7 @@ class WriteKind(enum.IntEnum):
     DEDUP_UNTIMELY = 7  # the request id's own time is too far from the shard's for exactly-once to be certain
     LOCKED = 8  # by a transaction across shards; the request id is not recorded
     VIOLATION = 9  # of a unique or strict index
+    EXPIRY_PASSED = 10
 
 
 @dataclass(slots=True)
@@ -116,10 +122,12 @@ def decode_write(args: bytes) -> Write:
             args[fingerprint_end:],
             flags & DELETE != 0,
             epoch,
-            ttl_ms,
+            0 if flags & EXPIRES_AT else ttl_ms,
             if_version,
             flags & IF_NOT_EXISTS != 0,
             args[key_end:request_end],
             args[request_end:fingerprint_end],
+            ttl_ms if flags & EXPIRES_AT else 0,
+            flags & KEEPS_EXPIRY != 0,
         ),
     )

@@ -18,6 +18,7 @@ from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.request_limits import REQUEST_ID_BYTES_MAX
 from flotta_cluster.requests.txn_checks import KEYED_ANSWER_BYTES_MAX
 from flotta_consensus.api import Committed, Outcome
+from flotta_native import RequestRules
 from flotta_proto.flotta.cross_shard_pb2 import Decide, Finish, Prepare, Verdict
 from flotta_proto.flotta.storage_pb2 import (
     DECIDE,
@@ -144,7 +145,7 @@ class PartRequests:
                 asked.ClearField("txn")  # it may have steps that a replica does not know
             stamp_ms = stamps.of(replica) if asked.request_id else upkeep_stamp_ms(stamps.of, replica)
             may_wait = bool(asked.queries and asked.votes) and not has_waited
-            return _Entry(request, decide_payloads[version](stamp_ms, asked.SerializeToString()), declined, may_wait)
+            return _Entry(request, decide_payloads[version](stamp_ms, _for_log(asked, gate)), declined, may_wait)
         if asked.group != replica.group:
             declined = Verdict(kind=Verdict.STALE)
         elif yields:
@@ -152,7 +153,7 @@ class PartRequests:
         if declined is not None:
             return replies.done(request, declined.SerializeToString())
         stamp_ms = stamps.of(replica) if asked.txn.success else upkeep_stamp_ms(stamps.of, replica)
-        return _Entry(request, prepare_payloads[version](stamp_ms, asked.SerializeToString()))
+        return _Entry(request, prepare_payloads[version](stamp_ms, _for_log(asked, gate)))
 
     def _check_part(
         self, request: Operation, replica: Replica, gate: WriteGate, asked: Prepare | Decide
@@ -237,6 +238,10 @@ class PartRequests:
 def _has_met_lock(outcome: Outcome) -> bool:
     result = outcome.result if isinstance(outcome, Committed) else None
     return isinstance(result, TxnOutcome) and result.kind is TxnKind.LOCKED
+
+
+def _for_log(asked: Prepare | Decide, gate: WriteGate) -> bytes:
+    return RequestRules.resolve_part(asked.SerializeToString(), gate.rule.default_ttl_ms)
 
 
 def _version_of(asked: Prepare | Decide, txn_version: int) -> int:

@@ -43,7 +43,7 @@ _BOTH: Final = 0xFF  # no cursor of the index alone begins with it
 _CURSORS = struct.Struct(">BQQQI")
 _EPOCH = struct.Struct(">Q")
 _TXN_HEADER_BYTES: Final = 9  # the kind and revision in a transaction's outcome
-_REJECTED: Final = (WriteKind.NOT_FOUND, WriteKind.ALREADY_EXISTS, WriteKind.VERSION_MISMATCH)
+_REJECTED: Final = (WriteKind.NOT_FOUND, WriteKind.ALREADY_EXISTS, WriteKind.VERSION_MISMATCH, WriteKind.EXPIRY_PASSED)
 _encode = command_encoder(IMPORT, IMPORT_VERSION)
 
 

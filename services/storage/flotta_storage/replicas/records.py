@@ -27,6 +27,7 @@ _RULES = b"rules"
 _MIRRORS = b"mirrors"
 _MOVED = b"moved"
 _STOPPED = b"stopped"
+_DEFAULT_TTLS = b"default-ttls"
 _REPLICA = b"replica/"
 _TOMBSTONE = b"tombstone/"
 
@@ -115,14 +116,18 @@ class NodeRecords:
     def rules(self) -> tuple[dict[str, TableRule], int]:
         """The last known rules of tables, by table id, and the version of the map that they are from.
         Records of release 0.2.0 lack `closed` and `restoring`, which are then False."""
-        row, *later_rows = self._engine.view(SPACE).multi_get([_RULES, _MIRRORS, _MOVED, _STOPPED])
+        row, *later_rows = self._engine.view(SPACE).multi_get([_RULES, _MIRRORS, _MOVED, _STOPPED, _DEFAULT_TTLS])
         if row is None:
             return {}, 0
         version, rules = decode_value(row)
-        copies, moved, stopped = (_later_rules(later_row, version) for later_row in later_rows)
+        copies, moved, stopped, ttls = (_later_rules(later_row, version) for later_row in later_rows)
         table_rules = {
             name: replace(
-                TableRule(*rule), mirror_copy=copies.get(name, 0), moved=name in moved, mirror_stopped=name in stopped
+                TableRule(*rule),
+                mirror_copy=copies.get(name, 0),
+                moved=name in moved,
+                mirror_stopped=name in stopped,
+                default_ttl_ms=ttls.get(name, 0),
             )
             for name, rule in rules.items()
         }
@@ -139,7 +144,8 @@ class NodeRecords:
             copies = {table_id: rule.mirror_copy for table_id, rule in rules.items() if rule.mirror_copy}
             moved = [table_id for table_id, rule in rules.items() if rule.moved]
             stopped = [table_id for table_id, rule in rules.items() if rule.mirror_stopped]
-            later = {_MIRRORS: copies, _MOVED: moved, _STOPPED: stopped}
+            ttls = {table_id: rule.default_ttl_ms for table_id, rule in rules.items() if rule.default_ttl_ms}
+            later = {_MIRRORS: copies, _MOVED: moved, _STOPPED: stopped, _DEFAULT_TTLS: ttls}
             puts = [(_RULES, encode_value([map_version, encoded_rules]))]
             puts += [(key, encode_value([map_version, value])) for key, value in later.items() if value]
             self._engine.write(SPACE, puts, [key for key, value in later.items() if not value])

@@ -47,7 +47,7 @@ def _needed_rows(txn: Txn) -> Iterator[tuple[bytes, bytes | None]]:
             yield action.key, action.range_end
         elif kind == "put_unless":
             yield action.unless_key, None
-        elif kind not in ("put", "delete") or action.previous:
+        elif kind not in ("put", "put_until", "delete") or action.previous:
             yield action.key, None
 
 

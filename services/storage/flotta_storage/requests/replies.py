@@ -282,6 +282,11 @@ def written(request: Operation, result: WriteResult, hints: Hints, now_ms: int, 
         return locked(request)
     if result.kind is WriteKind.VIOLATION:
         return violated(request, result.violation, result.revision)
+    if result.kind is WriteKind.EXPIRY_PASSED:
+        info = ErrorInfo(ErrorReason.EXPIRY_PASSED, key=request.key)
+        text = describe_passed_expiry(request.key)
+        is_logged = bool(request.request_id)
+        return _reply(request, Status.PRECONDITION_FAILED, text, info, revision=result.revision, decided=is_logged)
     code, message = _WRITE_CODES[result.kind]
     version = result.version
     revision = result.revision
@@ -290,6 +295,10 @@ def written(request: Operation, result: WriteResult, hints: Hints, now_ms: int, 
     return _reply(
         request, code, message, info, version=version, revision=revision, duplicate=duplicate, time_ms=time_ms
     )
+
+
+def describe_passed_expiry(key: bytes) -> str:
+    return f"the expiry time for key {key[:64]!r} has passed, so nothing was written"
 
 
 def got(request: Operation, row: bytes | None, revision: int, guarantee: ReadConsistency) -> Reply:

@@ -6,14 +6,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from flotta_cluster.features import Feature
 from flotta_consensus.api import AnswerPlan
+from flotta_native import RequestRules
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, Operation, Reply
 
 from flotta_storage.core import limits as checks
 from flotta_storage.core.limits import Limits, Refusal
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.core.write_gate import WriteGate
-from flotta_storage.core.writes import write_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.replicas.stamps import FrameStamps
 from flotta_storage.requests import replies
@@ -94,7 +95,6 @@ class Admission:
                 gate = result.gate = shards.gate(replica, state)
                 if gate.role is not None and replica.mirror_progress() is not None:
                     mirror_term = gate.role.term
-            conditions = (request.ttl_ms, request.if_version_equals, request.if_not_exists)
             request_id = request.request_id
             is_valid = gate.read_only is None and checks.check_write(request, len(value), gate.limits) is None
             if not is_routed or not is_valid:
@@ -105,7 +105,9 @@ class Admission:
                 result.refused.append(reply)
             elif gate.no_space is not None and kind == PUT:
                 result.refused.append(replies.refused(request, gate.no_space))
-            elif (request.if_version_equals or request.if_not_exists) and is_lost(replica, key):
+            elif (request.expire_at_ms or request.keep_expiry) and not gate.knows(Feature.EXPIRY_TIMES):
+                result.refused.append(shards.refuse_feature(request, Feature.EXPIRY_TIMES))
+            elif (request.if_version_equals or request.if_not_exists or request.keep_expiry) and is_lost(replica, key):
                 result.refused.append(replies.unreadable(request, replica))
             elif not shards.budget.take(size):
                 result.refused.append(replies.rate_limited(request))
@@ -113,7 +115,10 @@ class Admission:
                 timeout_ms = shards.deadlines.bucket(request)
                 if (proposal := result.proposals.get(timeout_ms)) is None:
                     proposal = result.proposals[timeout_ms] = Proposal()
-                payload = write_payload(stamps.ms(replica), key, value, kind == DELETE, epoch, *conditions, request_id)
+                options = checks.write_options(request)
+                payload = RequestRules.write_entry(
+                    stamps.ms(replica), epoch, key, request_id, value, kind == DELETE, options, gate.rule.default_ttl_ms
+                )
                 proposal.requests.append(request)
                 proposal.payloads.append(payload)
                 proposal.size += size

@@ -133,6 +133,7 @@ class FastPathControl:
             stamp_ms=stamp_ms,
             strict_indexes=[encoder_of(spec) for spec in gate.lane.strict_indexes],
             value_bytes_max=gate.limits.value_bytes_max,
+            default_ttl_ms=gate.rule.default_ttl_ms,
             shard_index=state.shard_index,
             shard_count=state.shard_count,
             has_tags=has_tags(state.table),

@@ -29,6 +29,7 @@ SPREAD: Final = (
 _REASONS: Final = {
     StepFailure.NO_NUMBER: ErrorReason.NOT_A_NUMBER,
     StepFailure.TOO_GREAT: ErrorReason.NUMBER_TOO_LARGE,
+    StepFailure.EXPIRY_PASSED: ErrorReason.EXPIRY_PASSED,
     StepFailure.TOO_MUCH_READ: ErrorReason.TRANSACTION_TOO_LARGE,
     StepFailure.ANSWER_TOO_LARGE: ErrorReason.TRANSACTION_TOO_LARGE,
 }
@@ -91,6 +92,7 @@ def _refusal_text(encoded: bytes) -> str:
     return {
         StepFailure.NO_NUMBER: f"the value of key {key!r} is not a whole number of at most 19 digits",
         StepFailure.TOO_GREAT: f"the value of key {key!r} would be out of range: a number has 63 bits and a sign",
+        StepFailure.EXPIRY_PASSED: replies.describe_passed_expiry(key),
         StepFailure.TOO_MUCH_READ: f"the transaction scans more than {RANGE_ROWS_MAX} rows of ranges, or more than "
         f"{READ_BYTES_MAX >> 20} MiB of rows, or touches more than {REWRITTEN_BYTES_MAX >> 20} MiB of values",
         StepFailure.ANSWER_TOO_LARGE: "the answer to the transaction would be too large: get fewer rows, or get"

@@ -15,6 +15,7 @@ from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
 from flotta_cluster.requests.queue_checks import only_consumes
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
+from flotta_native import RequestRules
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_replica.api import FrozenView
@@ -33,7 +34,7 @@ from flotta_storage.requests.locked_requests import LockedRequests
 from flotta_storage.requests.lost_rows import needs_lost_row
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.txns.read_txns import Overdue, read_txn
-from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, owns_all, txn_payload
+from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, owns_all
 from flotta_storage.txns.txn_replies import txn_reply
 from flotta_storage.waiting.parking import blocking_vote
 
@@ -44,7 +45,7 @@ REPLY_BATCH_BYTES: Final = 1 << 20
 """Replies to reading transactions are collected up to this size, and then sent."""
 
 _ByShard = dict[tuple[int, int, int], tuple[Replica, list[Admitted]]]
-"""Transactions by group, timeout and version of the command."""
+"""Transactions by group, timeout and default TTL."""
 
 
 class _AdmittedTxn(NamedTuple):
@@ -52,7 +53,7 @@ class _AdmittedTxn(NamedTuple):
 
     replica: Replica
     has_entry: bool  # in the log
-    version: int  # of `kv.txn`
+    default_ttl_ms: int  # of its table
 
 
 class Transactions:
@@ -77,10 +78,10 @@ class Transactions:
             if isinstance(checked, Reply):
                 refused.append(checked)
                 continue
-            replica, has_entry, version = checked
+            replica, has_entry, default_ttl_ms = checked
             by_shard = writes if has_entry else reads
-            ours = by_shard.setdefault((replica.group, shards.deadlines.bucket(request), version), (replica, []))
-            ours[1].append((request, size))
+            batch = (replica.group, shards.deadlines.bucket(request), default_ttl_ms)
+            by_shard.setdefault(batch, (replica, []))[1].append((request, size))
         if refused:
             answer(refused, 0)
         for (_, timeout_ms, _), (replica, admitted) in reads.items():
@@ -89,8 +90,8 @@ class Transactions:
             shards.groups.read_barrier_with(replica.group, done, timeout_ms)
         if writes:
             now_ms = shards.stamps.now_ms()
-            for (_, timeout_ms, version), (replica, admitted) in writes.items():
-                self._propose(replica, admitted, answer, timeout_ms, now_ms, version)
+            for (_, timeout_ms, default_ttl_ms), (replica, admitted) in writes.items():
+                self._propose(replica, admitted, answer, timeout_ms, now_ms, default_ttl_ms)
 
     def _propose(
         self,
@@ -99,12 +100,14 @@ class Transactions:
         answer: Answer,
         timeout_ms: int,
         now_ms: int,
-        version: int = 1,
+        default_ttl_ms: int = 0,
     ) -> None:
         shards = self._shards
         stamp_ms = shards.stamps.of(replica, now_ms)
         payloads = [
-            txn_payload(stamp_ms, request.epoch, request.key, request.request_id, request.value, version)
+            RequestRules.txn_entry(
+                stamp_ms, request.epoch, request.key, request.request_id, request.value, default_ttl_ms
+            )
             for request, _ in admitted
         ]
         done = partial(self._done, admitted, answer, replica, now_ms)
@@ -199,7 +202,7 @@ class Transactions:
         if needs_lost_row(replica, txn):
             return replies.unreadable(request, replica)
         request.value = effects.serialised
-        return _AdmittedTxn(replica, effects.writes or bool(request.request_id), effects.version)
+        return _AdmittedTxn(replica, effects.writes or bool(request.request_id), gate.rule.default_ttl_ms)
 
     def _reply(self, request: Operation, outcome: TxnOutcome, now_ms: int, group_ms: int) -> Reply:
         """A gateway sends no epoch if its map is stale. It would add its old number of shards to a refusal of spread

@@ -15,6 +15,7 @@ from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.requests.txn_checks import point_keys
 from flotta_cluster.values import NUMBER_MAX
 from flotta_consensus.api import Members
+from flotta_native import RequestRules
 from flotta_proto.flotta import cross_shard_pb2 as pb
 from flotta_proto.flotta.take_entry_pb2 import MarkerMove, TakeEntry
 from flotta_proto.flotta.txn_pb2 import Compare, PutUnlessStep, Step, Txn
@@ -128,6 +129,9 @@ class RandomLog:
     def _ttl_ms(self) -> int:
         return self._rng.choice((0, 0, 0, 1, 5, 50, WINDOW_MS))
 
+    def _expire_at_ms(self) -> int:
+        return self._now_ms + self._rng.choice((-1, 0, 1, 5, 50, WINDOW_MS))
+
     def _epoch(self) -> int:
         epoch = decode_state(self.pair.model.kept_row(keys.SHARD_KEY) or b"").epoch
         return self._mostly(epoch, 0, epoch - 1, epoch + 1)
@@ -152,6 +156,11 @@ class RandomLog:
         rng = self._rng
         key = self._key()
         conditions = (self._mostly(0, self._version(key), 1, odds=5), rng.random() < 0.15)
+        if rng.random() < 0.25:
+            expiry = rng.choice(((self._expire_at_ms(), False), (0, True)))
+            options = (0, *conditions, True, *expiry)
+            request = (self._now_ms, self._epoch(), key, self._request_id(), self._value())
+            return RequestRules.write_entry(*request, False, options, self._ttl_ms())
         is_delete = rng.random() < 0.25
         return write_payload(
             self._now_ms, key, self._value(), is_delete, self._epoch(), self._ttl_ms(), *conditions, self._request_id()
@@ -196,6 +205,10 @@ class RandomLog:
                 "add": {"key": key, "number": self._mostly(rng.randrange(-9, 9), NUMBER_MAX, -NUMBER_MAX - 1, odds=3)},
                 "bounded_add": {"key": key, "number": rng.randrange(-9, 9), "ttl_ms": self._ttl_ms(), **bounds},
                 "touch": {"key": key, "ttl_ms": self._ttl_ms()},
+                "bounded_add until": {"key": key, "number": 1, "expire_at_ms": self._expire_at_ms()},
+                "put_until": {"key": key, "value": self._value(), "expire_at_ms": self._expire_at_ms()},
+                "put_until previous": {"key": key, "expire_at_ms": self._expire_at_ms(), "previous": True},
+                "touch_until": {"key": key, "expire_at_ms": self._expire_at_ms()},
                 "get": {"key": key, **get},
                 "get range": {**self._range(), **get},
                 "delete range": {**self._range(), "previous": flag},
@@ -214,6 +227,7 @@ class RandomLog:
         kinds = ["put", "put", "put", "delete", "add", "touch", "get", "put previous", "delete previous"]
         kinds += self._mostly([], ["get range", "get range", "delete range"] * 2, odds=3)
         kinds += [[], ["rewrite", "rewrite previous", "put_unless"], ["restore", "bounded_add"] * 2][version - 1]
+        kinds += ["put_until", "put_until previous", "touch_until", "bounded_add until"] * (version == 3)
         compares = [rng.choice((self._compare, self._any_compare))() for _ in range(rng.choice((0, 0, 1, 2)))]
         failure = self._steps(kinds) if compares else []
         txn = Txn(compares=compares, success=self._steps(kinds), failure=failure, answer=self._mostly(b"", b"answer"))
@@ -262,6 +276,7 @@ class RandomLog:
         kinds = (
             ["put", "put", "delete"] + ["rewrite", "put_unless"] * (version >= 4) + ["bounded_add"] * 3 * (version == 5)
         )
+        kinds += ["put_until"] * (version == 5)
         txn = Txn(compares=[self._compare() for _ in range(rng.randrange(3))], success=self._steps(kinds)[-3:])
         queries = [self._query() for _ in range(rng.randrange(3))] if version > 2 and self._specs else []
         return {"attempt": attempt, "epoch": self._epoch(), "txn": txn, "queries": queries}

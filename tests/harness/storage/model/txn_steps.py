@@ -17,9 +17,11 @@ from flotta_proto.flotta.txn_pb2 import (
     GetStep,
     PutStep,
     PutUnlessStep,
+    PutUntilStep,
     RestoreStep,
     StepResult,
     TouchStep,
+    TouchUntilStep,
 )
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_replica.api import Command
@@ -98,6 +100,11 @@ class TxnRows:
         self._read_bytes -= len(raw)
         if self._read_bytes < 0:
             raise StepRefused(StepFailure.TOO_MUCH_READ)
+
+    def ttl_until(self, key: bytes, expire_at_ms: int) -> int:
+        if expire_at_ms <= self._command.now_ms:
+            raise StepRefused(StepFailure.EXPIRY_PASSED, key)
+        return expire_at_ms - self._command.now_ms
 
     def rewrite(self, key: bytes, value: bytes, ttl_ms: int) -> None:
         """Write the stored value again, with a new time to live."""
@@ -221,6 +228,25 @@ def _put(rows: TxnRows, step: Any) -> StepResult:
     return result
 
 
+def _put_until(rows: TxnRows, step: Any) -> StepResult:
+    put: PutUntilStep = step.put_until
+    result = StepResult()
+    if (row := rows.row(put.key)) is not None and put.previous:
+        header, raw = row
+        result.rows.append(rows.reply_row(put.key, header, value_of(raw)))
+    rows.put(put.key, put.value, rows.ttl_until(put.key, put.expire_at_ms))
+    return result
+
+
+def _touch_until(rows: TxnRows, step: Any) -> StepResult:
+    touch: TouchUntilStep = step.touch_until
+    row = rows.row(touch.key)
+    if row is None:
+        return StepResult()
+    rows.rewrite(touch.key, value_of(row[1]), rows.ttl_until(touch.key, touch.expire_at_ms))
+    return StepResult(count=1)
+
+
 def _rewrite(rows: TxnRows, step: Any) -> StepResult:
     put: PutStep = step.rewrite
     result = StepResult()
@@ -292,7 +318,9 @@ def _add_within(rows: TxnRows, add: BoundedAddStep) -> StepResult:
         if is_beyond and add.HasField(name):
             numbers = b"%d %d %d " % (int(text), number, getattr(add, name))
             raise StepRefused(StepFailure.OUT_OF_BOUNDS, numbers + add.key)
-    if row is None:
+    if row is None and add.expire_at_ms:
+        rows.put(add.key, b"%d" % number, rows.ttl_until(add.key, add.expire_at_ms))
+    elif row is None:
         rows.put(add.key, b"%d" % number, add.ttl_ms)
     else:
         rows.write(add.key, b"%d" % number, row[0].expire_ms)
@@ -320,4 +348,6 @@ STEPS: Final[dict[str | None, Callable[[TxnRows, Any], StepResult]]] = {
     "put_unless": _put_unless,
     "restore": _restore,  # only in `kv.txn@3`
     "bounded_add": _bounded_add,  # only in `kv.txn@3`, `kv.prepare@5` and `kv.decide@5`
+    "put_until": _put_until,  # likewise
+    "touch_until": _touch_until,  # only in `kv.txn@3`
 }

@@ -1,4 +1,4 @@
-"""`kv.write@1`."""
+"""`kv.write`."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import encode_row, header_of
 from flotta_storage.core.shard_state import Stage, read_state
 from flotta_storage.core.writes import Write, WriteKind, WriteResult, decode_write
+from flotta_storage.txns.txn_command import add_to_history
 
 from tests.harness.storage.model.request_ids import CONFLICT, FRESH, DedupRun, ShardIds, is_untimely
 
@@ -25,7 +26,7 @@ _OUTCOME = struct.Struct(">BQQ")
 
 
 def apply_writes(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
-    """A run of `kv.write@1` in log order."""
+    """A run of `kv.write` in log order."""
     writes = [decode_write(command.args) for command in commands]
     state = read_state(overlay)
     if state is None:
@@ -48,10 +49,16 @@ def apply_writes(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
         else:
             results.append(_change_row(overlay, command, write, row_key))
         if results[-1].kind is _OK and not results[-1].duplicate:
-            overlay.note(NotedChange(command.revision, command.now_ms, ((row_key, overlay.get(row_key)),)))
+            rows = [(row_key, overlay.get(row_key))]
+            overlay.note(NotedChange(command.revision, command.now_ms, rows if _is_extended(write) else tuple(rows)))
     if state.stage is Stage.SOURCE:
         _add_to_history(overlay, table, commands, writes, results)
     return results
+
+
+def _is_extended(write: Write) -> bool:
+    """Version 2 notes its changes like a transaction."""
+    return bool(write.expire_at_ms or write.keeps_expiry)
 
 
 def _add_to_history(
@@ -61,9 +68,14 @@ def _add_to_history(
     for command, write, result in zip(commands, writes, results, strict=True):
         if result.duplicate or result.kind in (WriteKind.SHARD_MOVED, WriteKind.LOCKED):
             continue
+        if _is_extended(write) and result.kind in (WriteKind.DEDUP_CONFLICT, WriteKind.DEDUP_UNTIMELY):
+            continue
         if result.kind is _OK or write.request_id:
             guard = dedup_row(table, write) if write.request_id else b""
-            overlay.put(keys.change_key(command.revision), encode_value([keys.data_key(write.key), guard]))
+            if _is_extended(write):
+                add_to_history(overlay, command.revision, [keys.data_key(write.key)] * (result.kind is _OK) + [guard])
+            else:
+                overlay.put(keys.change_key(command.revision), encode_value([keys.data_key(write.key), guard]))
 
 
 def _at_lock(run: DedupRun | None, table: bytes, command: Command, write: Write) -> WriteResult:
@@ -87,7 +99,7 @@ def _change_once(
 
 
 def _change_row(overlay: Overlay, command: Command, write: Write, row_key: bytes) -> WriteResult:
-    key, value, delete, _, ttl_ms, if_version, if_not_exists, _, _ = write
+    key, value, delete, _, ttl_ms, if_version, if_not_exists, _, _, expire_at_ms, keeps_expiry = write
     revision = command.revision
     now_ms = command.now_ms
     raw = overlay.get(row_key)
@@ -104,12 +116,16 @@ def _change_row(overlay: Overlay, command: Command, write: Write, row_key: bytes
         return WriteResult(WriteKind.ALREADY_EXISTS, revision, version)
     if if_version and if_version != version:
         return WriteResult(WriteKind.VERSION_MISMATCH, revision, version)
+    if 0 < expire_at_ms <= now_ms:
+        return WriteResult(WriteKind.EXPIRY_PASSED, revision)
     if indexed_ms:
         overlay.delete(keys.expiry_key(indexed_ms, key))
     if delete:
         overlay.delete(row_key)
         return WriteResult(_OK, revision, revision)
-    expire_ms = now_ms + ttl_ms if ttl_ms else 0
+    expire_ms = now_ms + ttl_ms if ttl_ms else expire_at_ms
+    if keeps_expiry and version:
+        expire_ms = indexed_ms
     if expire_ms:
         overlay.put(keys.expiry_key(expire_ms, key), b"")
     overlay.put(row_key, encode_row(revision, create_ms, now_ms, expire_ms, value))

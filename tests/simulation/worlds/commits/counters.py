@@ -1,6 +1,8 @@
 """Window counters that transactions increment through the SDK, under the faults of the commit simulator.
 
 Checked: a counter expires exactly one TTL after its creation, and one that outlasts the run has every increment once.
+Each transaction also puts a receipt whose expiry time may pass during its commit, and the tables' default TTL changes
+with every map. A receipt that is refused must leave no increment, and a retry must get its first outcome.
 """
 
 from __future__ import annotations
@@ -10,7 +12,9 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flotta import AsyncClient, Entry, OutcomeUnknownError, UnavailableError
+from flotta import AsyncClient, Entry, OutcomeUnknownError, PreconditionFailedError, UnavailableError
+from flotta_cluster.error_info import ErrorReason
+from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_sim.checkers import SafetyViolation
 from flotta_sim.clock import stream
 from flotta_sim.loop import dispose_loops
@@ -29,8 +33,18 @@ FAULTS_S = 0.8
 SETTLE_S = 20
 CLIENTS = 3
 LASTING_MS = 3_600_000
-TTLS_MS = {b"{a}": 150, b"{b}": LASTING_MS, b"{c}": LASTING_MS}
+TTLS_MS = {b"{a}": 150, b"{b}": LASTING_MS, b"{c}": None}  # None: the table's default
+MAPS_MAX = 10_000
+RECEIPT_TTLS_MS = (1, 15, 30, 60, LASTING_MS, LASTING_MS)
 KEYS = [(table, name) for table in TABLE_IDS for name in TTLS_MS]
+
+
+class _ShardsWithDefaults(ReshapedShards):
+    def _next_state(self, dead: str) -> ClusterState:
+        state = super()._next_state(dead)
+        for table in state.tables:
+            table.options.default_ttl_ms = LASTING_MS + state.map_version
+        return state
 
 
 class CounterWorld(CommitSite):
@@ -46,7 +60,7 @@ class CounterWorld(CommitSite):
 
     async def _main(self) -> None:
         self.start_nodes(StoredChanges([]))
-        shards = ReshapedShards(self, (1, 2))
+        shards = _ShardsWithDefaults(self, (1, 2))
         self.publish(shards.next_map())
         self.start_gateways()
         work = [self._count() for _ in range(CLIENTS)]
@@ -56,7 +70,7 @@ class CounterWorld(CommitSite):
         await shards.wait_until_drained()
         async with AsyncClient(ADDRESS) as client:
             for table, name in KEYS:
-                if TTLS_MS[name] == LASTING_MS:
+                if TTLS_MS[name] in (LASTING_MS, None):
                     self._check_total((table, name), await client.table(table).get(name))
 
     async def _stop_faults(self) -> None:
@@ -70,11 +84,16 @@ class CounterWorld(CommitSite):
 
     async def _increment(self, client: AsyncClient, keys: Sequence[Key]) -> None:
         entries: list[Entry | None] = []  # checked outside the function, whose errors a conflict would hide
+        receipt_table, tag = self.rng.choice(KEYS)
+        receipt_key = tag + b"receipt"
+        expire_at = self.wall_ms() + self.rng.choice(RECEIPT_TTLS_MS)
 
         async def increment(t: Any) -> None:
             for table, name in keys:
                 entries.append(await t.table(table).get(name))
                 await t.table(table).increment(name, ttl_ms=TTLS_MS[name])
+            entries.append(await t.table(receipt_table).get(receipt_key))
+            t.table(receipt_table).put(receipt_key, str(expire_at), expire_at=expire_at)
             await asyncio.sleep(self.rng.random() * 0.02)
 
         try:
@@ -83,6 +102,10 @@ class CounterWorld(CommitSite):
             self._unknown.update(keys)
         except UnavailableError as error:
             self.transcript.note("counters", repr(error))
+        except PreconditionFailedError as error:
+            if error.reason != ErrorReason.EXPIRY_PASSED or expire_at > self.wall_ms():
+                raise
+            self.transcript.count("expiries_passed")
         else:
             self._confirmed.update(keys)
         for entry in entries:
@@ -91,7 +114,13 @@ class CounterWorld(CommitSite):
     def _check_expiry(self, entry: Entry | None) -> None:
         if entry is None:
             return
-        if entry.expire_time_ms != entry.create_time_ms + TTLS_MS[entry.key]:
+        if entry.key not in TTLS_MS:
+            if entry.expire_time_ms != int(entry.value):
+                raise SafetyViolation(f"a receipt has another expiry time than it was given: {entry}")
+            return
+        ttl_ms = TTLS_MS[entry.key]
+        allowed = (ttl_ms,) if ttl_ms else range(LASTING_MS + 1, LASTING_MS + MAPS_MAX)
+        if entry.expire_time_ms - entry.create_time_ms not in allowed:
             raise SafetyViolation(f"the expiry time of a counter has moved: {entry}")
         self.transcript.count("expiries_kept", int(entry.value) > 1)
 

@@ -36,6 +36,7 @@ SIMULATOR = Simulator(
         "shards_merged": "merges",
         "shards_moved": "moves",
         "expiries_kept": "expiry times kept",
+        "expiries_passed": "expiry times refused",
         "commits_in_crowds": "commits beside a flood of snapshots",
         "snapshots_in_crowds": "snapshots beside rival commits",
         "calls_cancelled": "cancelled calls",

@@ -230,3 +230,46 @@ def test_control_characters_in_names_do_not_reach_the_terminal(shell: Shell) -> 
 )
 def test_usage_errors(shell: Shell, words: list[str], message: str) -> None:
     assert message in shell.run("load", "cities.csv", *words, code=2).stderr
+
+
+DAY_MS = 86_400_000
+LATER_MS = 3_786_912_000_000  # the start of 2090
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "flags"),
+    [
+        ("2020-01-01T00:00:00Z", "2090-01-01T01:00:00+01:00", []),
+        ("2020-01-01", "2090-01-01", ["--zone", "UTC"]),
+        ("01/01/2020", "01/01/2090", ["--zone", "UTC", "--type", "at=date:%d/%m/%Y"]),
+        ("1577836800", str(LATER_MS // 1000), []),
+        ("1577836800000", str(LATER_MS), []),
+    ],
+)
+def test_records_expire_after_their_own_time(shell: Shell, old: str, new: str, flags: list[str]) -> None:
+    Path("events.csv").write_text(f"id,at\n1,{old}\n2,{new}\n")
+    command = ["load", "events.csv", "--table", "events", "--key", "id", "--expire-from", "at", "--ttl", "90d"]
+    with mock.patch("flotta.bulk.loading.put_of", wraps=plan.put_of) as put_of:
+        assert shell.run(*command, *flags).stdout.endswith("2 rows; 1 skipped as already expired\n")
+    (row, *_), _ = put_of.call_args
+    assert (put_of.call_count, row.key, row.expire_time_ms) == (1, b"2", LATER_MS + 90 * DAY_MS)
+
+
+@pytest.mark.parametrize(
+    ("cell", "problem"),
+    [
+        (None, "is missing or null"),
+        ("soon", "is 'soon', which is not a time"),
+        ("2090-01-01T00:00:00", "is '2090-01-01T00:00:00', which has no time zone"),
+        (20900101, "is 20900101, which is not seconds or milliseconds"),
+        ("2200-01-01T00:00:00Z", "gives an expiry time after 2109"),
+    ],
+)
+def test_record_without_a_valid_time_stops_the_load(
+    shell: Shell, gateway: FakeGateway, cell: object, problem: str
+) -> None:
+    Path("events.jsonl").write_text(f'{{"id": 1, "at": {LATER_MS}}}\n' + json.dumps({"id": 2, "at": cell}))
+    refused = shell.run("load", "events.jsonl", "--table", "events", "--key", "id", "--expire-from", "at", code=2)
+    assert f"line 2: 'at' of --expire-from {problem}" in refused.stderr
+    assert gateway.tables is not None
+    assert "events" not in gateway.tables.rows

@@ -44,8 +44,8 @@ def test_every_condition_and_step_is_parsed() -> None:
         ],
         success=[
             Step(put=PutStep(key=b"a", value=b"\x00\x01", ttl_ms=500)),
-            Step(add=AddStep(key=b"hits", number=1)),
-            Step(add=AddStep(key=b"hits", number=-5)),
+            Step(add=AddStep(key=b"hits", number=1, default_ttl=True)),
+            Step(add=AddStep(key=b"hits", number=-5, default_ttl=True)),
             Step(touch=TouchStep(key=b"c", ttl_ms=9)),
             Step(touch=TouchStep(key=b"c")),
             Step(delete=DeleteStep(key=b"tmp:", range_end=b"tmp;")),
@@ -67,7 +67,7 @@ def test_whole_numbers_may_be_written_as_floats() -> None:
     text = '{"then": [{"put": "a", "value": "", "ttl_ms": 5e3}, {"add": "a", "number": -9007199254740993.0}]}'
     assert txn_of(text).success == [
         Step(put=PutStep(key=b"a", ttl_ms=5_000)),
-        Step(add=AddStep(key=b"a", number=-9007199254740993)),
+        Step(add=AddStep(key=b"a", number=-9007199254740993, default_ttl=True)),
     ]
 
 

@@ -248,6 +248,16 @@ def test_largest_request_is_divided_as_in_the_previous_release():
     assert (decide.txn, decide.key, decide.fingerprint) == (home.txn, home.key, fingerprint_of(request))
 
 
+def test_fingerprint_ignores_the_flag_that_the_previous_release_drops():
+    routed = Committing()
+    request = shared_request([b"a"], 1)
+    without_flag = fingerprint_of(request)
+    request.tables[0].txn.success[0].put.default_ttl = True
+    assert routed.offer(1, 0, request)
+    (decide,) = routed.answer(DECIDE, Verdict(kind=Verdict.COMMITTED))
+    assert (decide.fingerprint, decide.txn) == (without_flag, request.tables[0].txn)
+
+
 def test_more_items_or_shards_are_left_to_python():
     assert not Committing(map_with(64)).offer(1, 0, many_puts(1_025))
     assert not Committing(map_with(65)).offer(1, 0, many_puts(1_024))

@@ -139,6 +139,7 @@ def test_lane_opens_on_writes_and_closes_when_conditions_may_change() -> None:
     now_ms = setup.stamps.now_ms()
     times = {"group_ms": now_ms, "time_ms": now_ms, "stamp_ms": now_ms}
     expected = {"group": 100, "epoch": 1, "applied": 4, "revision_base": 0, "value_bytes_max": 64, **times}
+    expected["default_ttl_ms"] = 0
     expected["ids_until_ms"] = now_ms + SKEW_MS  # one is recorded
     expected |= {
         "no_untimed_ids_at": None,

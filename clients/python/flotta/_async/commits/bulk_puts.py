@@ -25,6 +25,7 @@ from flotta._async.indexes.class_checks import check_class
 from flotta._async.primitives import run_all
 from flotta._core import arguments
 from flotta._core.error_fields import as_partial, with_info
+from flotta._core.expiry import Expiry, expiries_by_key
 from flotta._core.messages import raise_unless_ok
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
@@ -36,7 +37,7 @@ from flotta.errors import (
     PayloadTooLargeError,
     PreconditionFailedError,
 )
-from flotta.models import Duration
+from flotta.models import Duration, Instant
 
 SHARDS_AT_ONCE = 16
 ATOMIC_BYTES_MAX = 4 << 20  # of a transaction across shards
@@ -54,14 +55,16 @@ _EXISTS = "if_absent was set, and at least one of the keys exists"
 async def put_many(
     calls: AsyncCalls,
     entries: Mapping[Any, Any],
-    ttl_ms: Duration | None,
+    expiry: Expiry,
+    times: Mapping[Any, Instant | None] | None,
     if_absent: bool,
     atomic: bool,
     timeout_ms: Duration | None,
 ) -> None:
-    ttl = arguments.ttl_ms(ttl_ms)
+    """`times`: the expiry time of each key; `expiry` applies to those without one."""
     arguments.flag("atomic", atomic)
     values = arguments.entries(entries, None if calls.values is None else calls.encode)
+    own_expiries = {} if times is None else expiries_by_key(times, values)
     most = STEPS_MAX // 2 if if_absent else STEPS_MAX
     if len(values) > most:
         when = " with if_absent" if if_absent else ""
@@ -74,10 +77,7 @@ async def put_many(
         txn = pb.Txn()
         add_step = txn.success.add
         for key in keys:
-            put = add_step().put  # filled in place, because a constructor would copy the value twice more
-            put.key = key
-            put.value = values[key]
-            put.ttl_ms = ttl
+            own_expiries.get(key, expiry).set_put(add_step(), key, values[key])
             if if_absent:
                 txn.compares.add(key=key, relation=pb.Compare.NOT_EQUAL)
         return txn
@@ -102,7 +102,7 @@ async def put_many(
     if atomic:
         await _commit_whole(calls, txn_of(values), attempts)
         return
-    groups = await _first_groups(calls, values, ttl, attempts)
+    groups = await _first_groups(calls, values, attempts)
     has_written = False
     while groups:
         outcomes = await run_all([partial(write, keys) for keys in groups[:SHARDS_AT_ONCE]])
@@ -114,9 +114,7 @@ async def put_many(
         groups = groups[SHARDS_AT_ONCE:] + [keys for split in outcomes if isinstance(split, list) for keys in split]
 
 
-async def _first_groups(
-    calls: AsyncCalls, values: Mapping[bytes, bytes], ttl_ms: int, attempts: Attempts
-) -> list[list[bytes]]:
+async def _first_groups(calls: AsyncCalls, values: Mapping[bytes, bytes], attempts: Attempts) -> list[list[bytes]]:
     """The keys by shard, if they were in several by the last known layout. Otherwise all keys together."""
     keys = list(values)
     layout = calls.cluster.layouts.get(calls.table or DEFAULT_TABLE)
@@ -125,7 +123,7 @@ async def _first_groups(
     if sum(map(len, keys)) + sum(map(len, values.values())) > VALUE_BYTES_MAX:
         return [keys]  # the limit of a request applies to the whole call
     with nothing_written("nothing was written"):
-        response = await answer_to(calls, _dry_run(values, ttl_ms), copy.copy(attempts))
+        response = await answer_to(calls, _dry_run(values), copy.copy(attempts))
         attempts.has_begun = True
         if response.status.code in (Status.INVALID_ARGUMENT, Status.PAYLOAD_TOO_LARGE):
             return [keys]  # their refusal names the right entry
@@ -134,12 +132,12 @@ async def _first_groups(
     return _divide(keys, response)
 
 
-def _dry_run(values: Mapping[bytes, bytes], ttl_ms: int) -> pb.Txn:
+def _dry_run(values: Mapping[bytes, bytes]) -> pb.Txn:
     """A transaction that never writes, and whose response has the present layout. It is refused if any key or value is
     too long, so such a call changes no shard."""
     key = max(values, key=len)
     never = pb.Compare(key=key, target=pb.Compare.VERSION, relation=pb.Compare.LESS, version=0)
-    put = pb.PutStep(key=key, value=max(values.values(), key=len), ttl_ms=ttl_ms)
+    put = pb.PutStep(key=key, value=max(values.values(), key=len))
     return pb.Txn(compares=[never], success=[pb.Step(put=put)])
 
 

@@ -7,6 +7,7 @@ from typing import Any, Generic, Literal, Self, overload
 
 from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.requests.range_rules import KeyRange
+from flotta_cluster.requests.txn_checks import put_of
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
@@ -19,13 +20,14 @@ from flotta._async.scans import AsyncPager
 from flotta._core import arguments
 from flotta._core.entry_drafts import entry_in
 from flotta._core.error_fields import as_partial
+from flotta._core.expiry import touched_expiry
 from flotta._core.key_ranges import checked_deletion, checked_limit, checked_range
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.counters import add_step, has_bounds, plain_add
 from flotta._core.transactions.queue_gaps import QueueGaps
 from flotta.errors import BatchError, DecodeError, InvalidArgumentError, PayloadTooLargeError
-from flotta.models import Data, Duration, Outcome, V
+from flotta.models import Data, Duration, Instant, Outcome, V
 
 Relation = Literal["==", "!=", ">", "<"]
 _RELATIONS = {"==": pb.Compare.EQUAL, "!=": pb.Compare.NOT_EQUAL, ">": pb.Compare.GREATER, "<": pb.Compare.LESS}
@@ -126,19 +128,48 @@ class AsyncConditional(Generic[V]):
         )
 
     @overload
-    def put(self, key: Data, value: V, *, ttl_ms: Duration | None = None, previous: bool = False) -> Self: ...
+    def put(
+        self,
+        key: Data,
+        value: V,
+        *,
+        ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
+        keep_expiry: bool = False,
+        persist: bool = False,
+        previous: bool = False,
+    ) -> Self: ...
 
     @overload
     def put(
-        self: AsyncConditional[bytes], key: Data, value: Data, *, ttl_ms: Duration | None = None, previous: bool = False
+        self: AsyncConditional[bytes],
+        key: Data,
+        value: Data,
+        *,
+        ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
+        keep_expiry: bool = False,
+        persist: bool = False,
+        previous: bool = False,
     ) -> AsyncConditional[bytes]: ...
 
-    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = None, previous: bool = False) -> Self:
+    def put(
+        self,
+        key: Data,
+        value: V | Data,
+        *,
+        ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
+        keep_expiry: bool = False,
+        persist: bool = False,
+        previous: bool = False,
+    ) -> Self:
         """Result: None; with `previous`, the entry that was replaced, or None."""
         data = self._calls.encode(key, value)
-        ttl = arguments.ttl_ms(ttl_ms)
-        step = pb.PutStep(key=arguments.one_key(key), value=data, ttl_ms=ttl, previous=bool(previous))
-        return self._add(self._first, put=step)
+        expiry = self._calls.expiry(ttl_ms, expire_at, keep_expiry, persist)
+        step = pb.Step()
+        expiry.set_put(step, arguments.one_key(key), data).previous = bool(previous)
+        return self._add_step(self._first, step)
 
     def delete(self, key: Data, *, previous: bool = False) -> Self:
         """Result: whether the key existed; with `previous`, its entry, or None."""
@@ -163,15 +194,15 @@ class AsyncConditional(Generic[V]):
             raise InvalidArgumentError(
                 f"an increment after otherwise() cannot be checked against {values.name}; use transact and t.increment"
             )
-        add = add_step(arguments.one_key(key), by, min, max, None).bounded_add
+        add = add_step(arguments.one_key(key), by, min, max, self._calls.connections.omitted_expiry).bounded_add
         if has_bounds(add):
             return self._add(lambda result: result.number, bounded_add=add)
         return self._add(lambda result: result.number, add=plain_add(add).add)
 
-    def touch(self, key: Data, *, ttl_ms: Duration) -> Self:
-        """Set the key's TTL. Result: whether the key exists."""
-        step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.touched_ttl_ms(ttl_ms))
-        return self._add(lambda result: bool(result.count), touch=step)
+    def touch(self, key: Data, *, ttl_ms: Duration | None = None, expire_at: Instant | None = None) -> Self:
+        """Set the key's TTL or expiry time. Result: whether the key exists."""
+        step = touched_expiry(ttl_ms, expire_at).touch_step(arguments.one_key(key))
+        return self._add_step(lambda result: bool(result.count), step)
 
     def persist(self, key: Data) -> Self:
         """Remove the key's TTL. Result: whether the key exists."""
@@ -186,7 +217,7 @@ class AsyncConditional(Generic[V]):
         all results. With `return_errors`, the outcome has the error in that result's place instead."""
         arguments.flag("return_errors", return_errors)
         values = self._calls.values
-        if values and any(step.HasField("put") for step in (*self._txn.success, *self._txn.failure)):
+        if values and any(put_of(step) is not None for step in (*self._txn.success, *self._txn.failure)):
             timeout_ms = await check_class(self._calls, timeout_ms)
         attempts = self._calls.attempts(timeout_ms)
         gaps = await self._check_ranges(attempts) if self._read_ranges or self._deleted_ranges else None
@@ -228,7 +259,10 @@ class AsyncConditional(Generic[V]):
         return self
 
     def _add(self, read: _Reader, **step: Any) -> Self:
-        (self._txn.success if self._branch else self._txn.failure).add(**step)
+        return self._add_step(read, pb.Step(**step))
+
+    def _add_step(self, read: _Reader, step: pb.Step) -> Self:
+        (self._txn.success if self._branch else self._txn.failure).append(step)
         self._readers[self._branch].append(read)
         return self
 

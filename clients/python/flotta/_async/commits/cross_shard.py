@@ -44,6 +44,7 @@ _NO_QUERIES: TableQueries = {}
 LAYOUTS_MAX = 1_000
 _ROW_REASONS = (
     ErrorReason.DUPLICATE_VALUE,
+    ErrorReason.EXPIRY_PASSED,
     ErrorReason.OUT_OF_BOUNDS,
     ErrorReason.NOT_A_NUMBER,
     ErrorReason.NUMBER_TOO_LARGE,
@@ -191,5 +192,5 @@ async def _home_id(calls: AsyncCalls, commit: pb.CrossShardRequest, attempts: At
 
 
 def _proves_nothing(response: pb.CrossShardResponse) -> bool:
-    """Whether the response leaves an earlier attempt in doubt. The refusal of an add does not: the home records it."""
+    """Whether the response leaves an earlier attempt in doubt. The refusal of a key does not: the home records it."""
     return response.status.code != Status.OK and not response.status.info.key

@@ -17,11 +17,12 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async.calls import AsyncCalls
 from flotta._core import arguments
+from flotta._core.expiry import Expiry
 from flotta._core.messages import raise_unless_ok
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import READ, RetryPolicy, raise_in_doubt, renewed_id
 from flotta._core.tracing import add_trace
-from flotta._core.transactions.counters import has_bounds, plain_add
+from flotta._core.transactions.counters import expiry_of_new_row, has_bounds, plain_add
 from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError
 from flotta.models import Call, Data, Duration
 from flotta.transport.methods import Method, service
@@ -104,8 +105,8 @@ async def increment(calls: AsyncCalls, step: pb.Step, timeout_ms: Duration | Non
     add = step.bounded_add
     if has_bounds(add):
         txn = pb.Txn(success=[step])
-    elif add.ttl_ms:  # an AddStep keeps its row's TTL, so a new row must get one first
-        made = pb.Step(put=pb.PutStep(key=add.key, value=b"0", ttl_ms=add.ttl_ms))
+    elif add.ttl_ms or add.expire_at_ms:  # an AddStep keeps its row's TTL, so a new row must get one first
+        made = expiry_of_new_row(add).put_step(add.key, b"0")
         txn = pb.Txn(compares=[pb.Compare(key=add.key)], success=[plain_add(add)], failure=[made, plain_add(add)])
     else:
         txn = pb.Txn(success=[plain_add(add)])
@@ -113,10 +114,10 @@ async def increment(calls: AsyncCalls, step: pb.Step, timeout_ms: Duration | Non
     return response.results[-1].number
 
 
-async def touch(calls: AsyncCalls, key: Data, ttl_ms: int, timeout_ms: Duration | None) -> bool:
-    """Set a key's TTL; 0 removes it."""
-    step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=ttl_ms)
-    response = await commit(calls, pb.Txn(success=[pb.Step(touch=step)]), calls.attempts(timeout_ms))
+async def touch(calls: AsyncCalls, key: Data, expiry: Expiry, timeout_ms: Duration | None) -> bool:
+    """Set when a key expires. Returns whether it exists."""
+    step = expiry.touch_step(arguments.one_key(key))
+    response = await commit(calls, pb.Txn(success=[step]), calls.attempts(timeout_ms))
     return bool(response.results[0].count)
 
 

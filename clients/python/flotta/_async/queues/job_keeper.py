@@ -32,6 +32,7 @@ from flotta._async.commits.transactions import commit, touch
 from flotta._async.primitives import Background, Event
 from flotta._async.queues.queue_calls import Commit, commit_unchanged, in_commits, scan_rows, with_table
 from flotta._core import arguments
+from flotta._core.expiry import Expiry
 from flotta._core.lock_lease import TRUSTED_SHARE, now_s
 from flotta._core.queues.job_lease import (
     ConsumerLease,
@@ -45,7 +46,6 @@ from flotta._core.request_ids import WriteIds
 from flotta._core.requests.attempts import jitter
 from flotta._core.requests.flow_window import JOBS, FlowKey, flow_key
 from flotta._core.requests.retries import CLUSTER_FAILURES
-from flotta._core.transactions.txn_accesses import put_step
 from flotta.errors import FlottaError, LeaseLostError, NoTableError, OutcomeUnknownError, PayloadTooLargeError
 from flotta.models import Consistency, Duration, Entry
 
@@ -276,7 +276,7 @@ class AsyncJobKeeper:
             await cluster.admission.admit(flow_key(self.calls.table, JOBS), attempts, line="consumers")
             attempts.has_begun = True  # takes and acknowledgements follow, so this tolerates no longer delay than those
         self._flow = attempts.flow
-        txn = pb.Txn(success=[put_step(self._keys.lease(name), b"", self.lease_ms)])
+        txn = pb.Txn(success=[Expiry(self.lease_ms).put_step(self._keys.lease(name), b"")])
 
         async def write() -> None:
             sent_s = now_s()
@@ -358,7 +358,7 @@ class AsyncJobKeeper:
     async def _renew(self, lease: ConsumerLease, timeout_ms: int | None) -> None:
         sent_s = now_s()
         ttl_ms = lease.extended_ms or self.lease_ms
-        if await touch(self.calls.continued(), self._keys.lease(lease.name), ttl_ms, timeout_ms):
+        if await touch(self.calls.continued(), self._keys.lease(lease.name), Expiry(ttl_ms), timeout_ms):
             self._confirm(lease, sent_s)
             self.may_have_orphans = True  # a delayed copy of a take can win jobs at any time
         else:

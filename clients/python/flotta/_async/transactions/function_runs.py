@@ -27,7 +27,6 @@ from flotta._core.messages import raise_unless_ok
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
 from flotta._core.requests.rpc_failures import is_late_answer
-from flotta._core.transactions.extended_puts import with_rewrites
 from flotta._core.transactions.kept_results import NO_RESULT, AlreadyCommitted
 from flotta._core.transactions.txn_accesses import RunAccesses, step_count
 from flotta._core.transactions.txn_fields import name_large_value
@@ -300,7 +299,8 @@ class AsyncFunctionRun(RunAccesses):
                 put = step.put
                 txns[place[0]].success.add(get=pb.GetStep(key=put.key, keys_only=True))
         if writes:
-            response = await self._send_once(self._with_extended_puts(txns), kept_result)
+            sent = txns if self.jobs is None else self.jobs.with_delegated(dict(txns))
+            response = await self._send_once(sent, kept_result)
         elif kept_result:
             response = await self._send_once(txns, kept_result)
         else:
@@ -312,13 +312,6 @@ class AsyncFunctionRun(RunAccesses):
         if put is not None and response.succeeded and results and results[-1].rows:
             self.passed_on = replace(entry_in(results[-1].rows[0], None), value=put.value)
         return response.succeeded
-
-    def _with_extended_puts(self, txns: dict[str, pb.Txn]) -> dict[str, pb.Txn]:
-        extended = dict(txns)
-        for name, txn in txns.items():
-            if kept_expiries := self.tables[name].kept_expiries:
-                extended[name] = with_rewrites(txn, kept_expiries)
-        return extended if self.jobs is None else self.jobs.with_delegated(extended)
 
     async def _send_once(
         self, txns: dict[str, pb.Txn], kept_result: bytes

@@ -24,6 +24,7 @@ from flotta._async.transactions.function_runs import AsyncFunctionRun, CommitSta
 from flotta._async.transactions.transaction import AsyncTransaction, call_function
 from flotta._core import arguments
 from flotta._core.error_fields import with_effect
+from flotta._core.expiry import Expiry
 from flotta._core.requests.flow_window import TRANSACTIONS, flow_key
 from flotta._core.requests.retries import CLUSTER_FAILURES
 from flotta._core.transactions.kept_results import AlreadyCommitted, decode_result
@@ -130,13 +131,12 @@ async def update(
     key: Data,
     function: Callable[[Any], Any],
     default: Any,
-    ttl_ms: Duration | None,
-    persist: bool,
+    expiry: Expiry,
     timeout_ms: Duration | None,
 ) -> Any:
     """Read, change and write one key atomically, and keep its TTL."""
 
     async def change(t: AsyncTransaction[Any]) -> Any:
-        return await t._update(key, function, default, ttl_ms, persist)
+        return await t._update(key, function, default, expiry)
 
     return await transact(calls, change, timeout_ms)

@@ -18,13 +18,13 @@ from flotta._async.primitives import returned_by
 from flotta._async.transactions.function_runs import AsyncFunctionRun, CommitState
 from flotta._async.transactions.txn_reads import AsyncTransactionReads
 from flotta._core import arguments
+from flotta._core.expiry import Expiry, updated_expiry
 from flotta._core.transactions.counters import add_step, sum_of
 from flotta._core.transactions.kept_results import encode_result
 from flotta._core.transactions.running_functions import OpenTransaction, RunningFunction
-from flotta._core.transactions.txn_accesses import put_step
 from flotta._core.transactions.txn_fields import KeyErrors, describe
 from flotta.errors import AlreadyExistsError, InvalidArgumentError
-from flotta.models import Codec, Data, Duration, Entry, TableInfo, V
+from flotta.models import Codec, Data, Duration, Entry, Instant, TableInfo, V
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -82,7 +82,17 @@ class AsyncTransaction(AsyncTransactionReads[V]):
             return AsyncTransaction(calls, self._run)
 
     @overload
-    def put(self, key: Data, value: V, *, ttl_ms: Duration | None = None, if_absent: bool = False) -> None: ...
+    def put(
+        self,
+        key: Data,
+        value: V,
+        *,
+        ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
+        keep_expiry: bool = False,
+        persist: bool = False,
+        if_absent: bool = False,
+    ) -> None: ...
 
     @overload
     def put(
@@ -91,12 +101,25 @@ class AsyncTransaction(AsyncTransactionReads[V]):
         value: Data,
         *,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
+        keep_expiry: bool = False,
+        persist: bool = False,
         if_absent: bool = False,
     ) -> None: ...
 
-    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration | None = None, if_absent: bool = False) -> None:
+    def put(
+        self,
+        key: Data,
+        value: V | Data,
+        *,
+        ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
+        keep_expiry: bool = False,
+        persist: bool = False,
+        if_absent: bool = False,
+    ) -> None:
         """Store `value` under `key` when the transaction commits. With `if_absent`, if the key exists, the commit
-        raises AlreadyExistsError and writes nothing.
+        raises AlreadyExistsError and writes nothing. The key expires as in `AsyncTable.put`.
 
         If the transaction has read the row with this type, the row keeps its unknown and unchanged fields as in
         `update`. To replace it whole, delete it first.
@@ -106,10 +129,11 @@ class AsyncTransaction(AsyncTransactionReads[V]):
                 data = self._encode_read_row(name, value)
             else:
                 data = self._typed_calls.encode(name, value)
-            step = put_step(name, data, arguments.ttl_ms(ttl_ms))
+            expiry = self._calls.expiry(ttl_ms, expire_at, keep_expiry, persist)
         with self._lock:
             earlier = self._written.get(name)
-            self._write(name, step)
+            self._run.check_open()
+            self._accesses.put(name, data, expiry)
             self._note_writer()
             if if_absent and (earlier is None or earlier.HasField("put")):
                 self._run.tables[self._table].absent[name] = earlier is None and name not in self._accesses.adds
@@ -127,10 +151,18 @@ class AsyncTransaction(AsyncTransactionReads[V]):
         self._write(name, step)
 
     def add(
-        self, key: Data, by: int = 1, *, min: int | None = None, max: int | None = None, ttl_ms: Duration | None = None
+        self,
+        key: Data,
+        by: int = 1,
+        *,
+        min: int | None = None,
+        max: int | None = None,
+        ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
+        persist: bool = False,
     ) -> None:
         """Add `by` to the integer under `key` when the transaction commits. It does not read the key, so concurrent
-        adds never conflict. A missing key counts as 0, and then expires after `ttl_ms`; an existing one keeps its TTL.
+        adds never conflict. A missing key counts as 0, and then expires as in `put`; an existing one keeps its TTL.
 
         If the sum would be below `min` or above `max`, `transact` raises BoundError and writes nothing. Several adds to
         one key are checked in order. The table's type must be `bytes`, `str` or `int`.
@@ -139,7 +171,7 @@ class AsyncTransaction(AsyncTransactionReads[V]):
         see the sum, other writers cause conflicts, and the add or the read may raise the error.
         """
         with KeyErrors(self._table, key) as name:
-            step = add_step(name, by, min, max, ttl_ms)
+            step = add_step(name, by, min, max, self._calls.expiry(ttl_ms, expire_at, persist=persist))
             if self._values is not None and not self._values.holds_any_sum:
                 raise InvalidArgumentError(
                     f"t.add cannot check its sum against {self._values.name}: use t.increment, or a table of int"
@@ -151,12 +183,20 @@ class AsyncTransaction(AsyncTransactionReads[V]):
     @tracked
     @observed("t.increment", rows=one_row)
     async def increment(
-        self, key: Data, by: int = 1, *, min: int | None = None, max: int | None = None, ttl_ms: Duration | None = None
+        self,
+        key: Data,
+        by: int = 1,
+        *,
+        min: int | None = None,
+        max: int | None = None,
+        ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
+        persist: bool = False,
     ) -> int:
         """Like `AsyncTable.increment`, as a read and a write of this transaction. An existing key keeps its expiry
         time. If you do not need the sum, `add` avoids conflicts."""
         with KeyErrors(self._table, key) as name:
-            step = add_step(name, by, min, max, ttl_ms)
+            step = add_step(name, by, min, max, self._calls.expiry(ttl_ms, expire_at, persist=persist))
         return await self._increment(step)
 
     async def _increment(self, step: pb.Step) -> int:
@@ -179,6 +219,7 @@ class AsyncTransaction(AsyncTransactionReads[V]):
         *,
         default: bytes,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
         persist: bool = False,
     ) -> bytes: ...
 
@@ -190,6 +231,7 @@ class AsyncTransaction(AsyncTransactionReads[V]):
         *,
         default: bytes | None = None,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
         persist: bool = False,
     ) -> bytes | None: ...
 
@@ -201,6 +243,7 @@ class AsyncTransaction(AsyncTransactionReads[V]):
         *,
         default: V,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
         persist: bool = False,
     ) -> V: ...
 
@@ -212,6 +255,7 @@ class AsyncTransaction(AsyncTransactionReads[V]):
         *,
         default: V | None = None,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
         persist: bool = False,
     ) -> V | None: ...
 
@@ -224,16 +268,16 @@ class AsyncTransaction(AsyncTransactionReads[V]):
         *,
         default: Any = None,
         ttl_ms: Duration | None = None,
+        expire_at: Instant | None = None,
         persist: bool = False,
     ) -> Any:
         """Like `AsyncTable.update`, as a read and a write of this transaction. Unlike `put`, it keeps the TTL."""
-        return await self._update(key, function, default, ttl_ms, persist)
+        with KeyErrors(self._table, key):
+            expiry = updated_expiry(ttl_ms, expire_at, persist, self._calls.connections.omitted_expiry)
+        return await self._update(key, function, default, expiry)
 
-    async def _update(
-        self, key: Data, function: Callable[[Any], Any], default: Any, ttl_ms: Duration | None, persist: bool
-    ) -> Any:
+    async def _update(self, key: Data, function: Callable[[Any], Any], default: Any, expiry: Expiry) -> Any:
         with KeyErrors(self._table, key) as name:
-            ttl = arguments.updated_ttl_ms(ttl_ms, persist)
             arguments.callback("function", function, "that takes the value and returns a new one")
         while True:
             own = self._written.get(name)
@@ -251,10 +295,10 @@ class AsyncTransaction(AsyncTransactionReads[V]):
                 if self._written.get(name) is own:  # otherwise another task has written the key since the read
                     self._run.check_open()
                     self._note_writer()
-                    if ttl is None and entry is not None:
+                    if expiry.keeps and entry is not None:
                         self._accesses.rewrite(entry, data)
                     else:
-                        self._accesses.write(name, put_step(name, data, ttl or 0))
+                        self._accesses.put(name, data, expiry._replace(keeps=False))
                     return cast("V", data if self._values is None else value)
             self._run.check_time()
 

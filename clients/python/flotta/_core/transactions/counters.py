@@ -9,20 +9,24 @@ from flotta_cluster.requests.txn_checks import describe_bound
 from flotta_proto.flotta.txn_pb2 import AddStep, BoundedAddStep, Step
 
 from flotta._core import arguments
+from flotta._core.expiry import Expiry
 from flotta._core.transactions.txn_fields import describe
 from flotta.errors import BoundError, InvalidArgumentError, PreconditionFailedError
-from flotta.models import Duration
 
 _NUMBER = re.compile(rb"-?[0-9]{1,19}")
 
 
-def add_step(key: bytes, by: int, least: int | None, most: int | None, ttl_ms: Duration | None) -> Step:
+def add_step(key: bytes, by: int, least: int | None, most: int | None, expiry: Expiry) -> Step:
     """A `bounded_add` with a caller's arguments."""
     step = Step()
     add = step.bounded_add
     add.key = key
     add.number = arguments.number("by", by)
-    add.ttl_ms = arguments.ttl_ms(ttl_ms)
+    if expiry.is_default:
+        add.default_ttl = True
+    else:
+        add.ttl_ms = expiry.ttl_ms
+        add.expire_at_ms = expiry.at_ms
     if least is not None:
         add.min = arguments.number("min", least)
     if most is not None:
@@ -36,9 +40,13 @@ def has_bounds(add: BoundedAddStep) -> bool:
     return add.HasField("min") or add.HasField("max")
 
 
+def expiry_of_new_row(add: BoundedAddStep) -> Expiry:
+    return Expiry(add.ttl_ms, add.expire_at_ms, is_default=add.default_ttl)
+
+
 def plain_add(add: BoundedAddStep) -> Step:
-    """The step without bounds and TTL, which also works during an upgrade."""
-    return Step(add=AddStep(key=add.key, number=add.number))
+    """The step without bounds and an expiry of its own, which also works during an upgrade."""
+    return Step(add=AddStep(key=add.key, number=add.number, default_ttl=add.default_ttl))
 
 
 def add_in(step: Step) -> BoundedAddStep | None:

@@ -11,7 +11,8 @@ from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.requests.txn_checks import SCANNED_ROWS_MAX, STEPS_MAX, always_true_compare
 from flotta_proto.flotta import txn_pb2 as pb
 
-from flotta._core.transactions.counters import sum_of
+from flotta._core.expiry import NEVER, Expiry
+from flotta._core.transactions.counters import expiry_of_new_row, sum_of
 from flotta._core.transactions.txn_fields import describe
 from flotta._core.transactions.txn_routing import step_key
 from flotta.errors import InvalidArgumentError
@@ -22,6 +23,7 @@ Place = tuple[str, bytes]
 TableQueries = Mapping[str, Sequence[pb.IndexRead]]
 """By the name of their table, which has at least one."""
 _VERSION = pb.Compare.VERSION
+_KEPT = Expiry(keeps=True)
 
 
 class WrittenRow(NamedTuple):
@@ -42,7 +44,8 @@ class TableAccesses:
     decoded: dict[object, dict[bytes, bytes]] = field(default_factory=dict)  # the rows that each codec has read
     written: dict[bytes, pb.Step] = field(default_factory=dict)
     adds: dict[bytes, list[pb.Step]] = field(default_factory=dict)  # to rows that it has not read; before `written`
-    kept_expiries: dict[bytes, Entry] = field(default_factory=dict)  # stored rows whose put keeps their expiry time
+    # Of the puts that a plain step cannot express. `written` has only plain ones, which the run's reads understand.
+    expiries: dict[bytes, Expiry] = field(default_factory=dict)
     absent: dict[bytes, bool] = field(default_factory=dict)  # keys put with `if_absent`; False: after its own put
     guards: dict[bytes, pb.Compare] = field(default_factory=dict)  # conditions of writes to queues
     queries: list[pb.IndexRead] = field(default_factory=list)
@@ -53,14 +56,23 @@ class TableAccesses:
 
     def write(self, key: bytes, step: pb.Step) -> None:
         self.written[key] = step
-        self.kept_expiries.pop(key, None)
+        self.expiries.pop(key, None)
+
+    def put(self, key: bytes, value: bytes, expiry: Expiry) -> None:
+        if not (expiry.at_ms or expiry.keeps):
+            self.write(key, expiry.put_step(key, value))
+        elif expiry.at_ms or (own := self.written.get(key)) is None:
+            self.written[key] = NEVER.put_step(key, value)
+            self.expiries[key] = expiry
+        elif own.HasField("put"):  # that put has said when the row expires
+            self.written[key] = Expiry(own.put.ttl_ms, is_default=own.put.default_ttl).put_step(key, value)
+        else:
+            self.put(key, value, expiry._replace(keeps=False))
 
     def rewrite(self, entry: Entry, value: bytes) -> None:
         """Replace the value of a row that this run has read or put, and keep its expiry."""
-        own = self.written.get(entry.key)
-        self.written[entry.key] = put_step(entry.key, value, 0 if own is None else own.put.ttl_ms)
-        if own is None and entry.expire_time_ms:
-            self.kept_expiries[entry.key] = entry
+        may_expire = entry.expire_time_ms or entry.key in self.written
+        self.put(entry.key, value, _KEPT if may_expire else NEVER)
 
     def add(self, table: str, step: pb.Step) -> None:
         """Take a `bounded_add`. Its shard computes the sum, unless this run knows the row."""
@@ -95,7 +107,7 @@ class TableAccesses:
     def write_sum(self, add: pb.BoundedAddStep, number: int) -> None:
         """Store the result of an add to a known row."""
         if (entry := self.known_entry(add.key)) is None:
-            self.write(add.key, put_step(add.key, b"%d" % number, add.ttl_ms))
+            self.put(add.key, b"%d" % number, expiry_of_new_row(add))
         else:
             self.rewrite(entry, b"%d" % number)
 
@@ -133,8 +145,11 @@ class TableAccesses:
         if write:
             for adds in self.adds.values():
                 steps.extend(adds)
-            for step in self.written.values():
-                steps.add().CopyFrom(step)
+            for key, step in self.written.items():
+                if key in self.expiries:
+                    self.expiries[key].set_put(steps.add(), key, step.put.value)
+                else:
+                    steps.add().CopyFrom(step)
         for key, entry in self.read.items():
             if entry is not None and entry is self.range_rows.get(key):
                 continue
@@ -303,14 +318,6 @@ def without_keys(txns: Mapping[str, pb.Txn], places: Collection[Place]) -> dict[
 
 def step_count(txns: dict[str, pb.Txn]) -> int:
     return sum(len(txn.compares) + len(txn.success) for txn in txns.values())
-
-
-def put_step(key: bytes, value: bytes, ttl_ms: int) -> pb.Step:
-    put = (step := pb.Step()).put
-    put.key = key
-    put.value = value
-    put.ttl_ms = ttl_ms
-    return step
 
 
 def written_entry(step: pb.Step) -> Entry | None:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.txn_checks import put_of
 from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._core import arguments
@@ -44,7 +45,8 @@ def name_large_value(error: FlottaError, txns: Mapping[str, Txn]) -> None:
     if not isinstance(error, PayloadTooLargeError) or error.reason != ErrorReason.VALUE_TOO_LARGE:
         return
     size = error.size
-    keys = {name: step.put.key for name in txns for step in txns[name].success if len(step.put.value) == size}
+    puts = [(name, put_of(step)) for name in txns for step in txns[name].success]
+    keys = {name: put.key for name, put in puts if put is not None and len(put.value) == size}
     if size and keys:
         places = " or ".join(describe(*place) for place in keys.items())
         error.args = (f"value is {size} bytes long; the limit is {error.limit} ({places})",)

@@ -48,6 +48,7 @@ def step_key(step: pb.Step) -> bytes:
         step.put.key
         or step.delete.key
         or step.bounded_add.key
+        or step.put_until.key
         or step.get.key
         or step.rewrite.key
         or step.put_unless.key

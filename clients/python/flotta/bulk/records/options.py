@@ -62,6 +62,9 @@ class RecordOptions:
     """The start of the lines that are omitted."""
     unescape: bool = False
     first_row: int = 1
+    expire_from: str = ""
+    """The column with the time from which `ttl_ms` counts. Without one, it counts from the time of loading."""
+    ttl_ms: int = 0
 
     @property
     def first_line(self) -> int:
@@ -80,7 +83,7 @@ class RecordOptions:
             "--columns": self.columns,
             "--skip-first": self.skip_first,
             "--skip-last": self.skip_last,
-            "--zone": self.zone,
+            "--zone": None if self.expire_from else self.zone,
             "--keep-empty": self.keep_empty,
             "--keep-headers": self.keep_headers,
             "--skip-headers": self.skip_headers,

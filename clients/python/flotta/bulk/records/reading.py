@@ -18,6 +18,7 @@ from flotta.bulk.json_text import is_same_record
 from flotta.bulk.plan import batches
 from flotta.bulk.records.chunks import ScannedFile
 from flotta.bulk.records.csv_records import scan_csv
+from flotta.bulk.records.expiries import expiry_fields
 from flotta.bulk.records.inference import Column
 from flotta.bulk.records.json_records import scan_json
 from flotta.bulk.records.options import RecordOptions
@@ -103,7 +104,7 @@ def _spool_rows(
         for column, cells in zip(scanned.key_columns, chunk.key_cells, strict=True):
             if column.type.name == "str" and not options.as_is:
                 _warn_about_keys(cells, chunk.places, warnings)
-        rows.extend(chunk.places, keys, values)
+        rows.extend(chunk.places, keys, values, *expiry_fields(chunk.values, chunk.places, scanned.unit, options))
         on_progress()
     return warnings.lines()
 

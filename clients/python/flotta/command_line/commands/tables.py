@@ -18,6 +18,7 @@ from flotta_cluster.text_format import count
 from flotta_proto.flotta import tables_pb2 as pb
 from typer import Argument, Option
 
+from flotta._core.arguments import as_ttl
 from flotta._core.plain_text import printable
 from flotta._sync import table_admin
 from flotta._sync.calls import Calls
@@ -40,6 +41,7 @@ from flotta.command_line.sizes import read_sizes
 from flotta.command_line.support import Exit, confirm_by_typing, duration_ms, fail, find
 from flotta.command_line.tables import console, shard_table, table, with_size_columns
 from flotta.errors import FlottaError, PreconditionFailedError
+from flotta.models import Duration
 
 LIST_HINT = "`flotta table list` lists the existing tables"
 
@@ -55,6 +57,9 @@ group = typer.Typer(
 )
 Name = Annotated[str, Argument(metavar="NAME", help="Table name: 1 to 200 characters, no slashes.")]
 LeaderZone = Annotated[str | None, Option("--leader-zone", metavar="ZONE", help="Keep leaders in this zone.")]
+DefaultTtl = Annotated[
+    str | None, Option("--default-ttl", metavar="TIME", help="TTL of rows that are written without one, e.g. 90d.")
+]
 
 
 @group.command()
@@ -70,6 +75,7 @@ def create(
         bool, Option("--grow", help="Split automatically as it grows. Starts with 3 shards instead of 1.")
     ] = False,
     leader_zone: LeaderZone = None,
+    default_ttl: DefaultTtl = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
@@ -81,8 +87,9 @@ def create(
     Examples:
         flotta table create orders --shards 4
     """
+    options = {"grow": grow, "leader_zone": leader_zone, "default_ttl_ms": _default_ttl(default_ttl)}
     with _calls(gateway, timeout) as calls:
-        made = table_admin.create(calls, name, shards, replicas, tags, None, grow=grow, leader_zone=leader_zone)
+        made = table_admin.create(calls, name, shards, replicas, tags, None, **options)
     print(json.dumps(_facts(made.table) | {"message": made.message}, indent=2) if json_ else printable(made.message))
 
 
@@ -154,6 +161,8 @@ def set_(
     ] = None,
     leader_zone: LeaderZone = None,
     no_leader_zone: Annotated[bool, Option("--no-leader-zone", help="Allow leaders in any zone.")] = False,
+    default_ttl: DefaultTtl = None,
+    no_default_ttl: Annotated[bool, Option("--no-default-ttl", help="Remove the default TTL.")] = False,
     yes: Annotated[
         bool, Option("--yes", "-y", help="Do not ask, even if the table has moved to another cluster.")
     ] = False,
@@ -173,7 +182,10 @@ def set_(
         "value_bytes_max": 0 if no_value_bytes_max else value_bytes_max,
         "grow": grow,
         "leader_zone": "" if no_leader_zone else leader_zone,
+        "default_ttl_ms": 0 if no_default_ttl else _default_ttl(default_ttl),
     }
+    if no_default_ttl and default_ttl is not None:
+        fail("--default-ttl and --no-default-ttl are mutually exclusive", Exit.USAGE, "use one of them")
     if all(value is None for value in options.values()):
         fail("no change was specified", Exit.USAGE, "`flotta table set --help` lists the options")
     with _calls(gateway, timeout) as calls:
@@ -352,6 +364,10 @@ def _replicas(record: pb.Table) -> str:
 
 def _options(record: pb.Table) -> str:
     return ", ".join(options_in_words(record.table_id, record.options))
+
+
+def _default_ttl(text: str | None) -> Duration | None:
+    return None if text is None else as_ttl(duration_ms(text, "--default-ttl"))
 
 
 def _facts(record: pb.Table) -> dict[str, str | int]:

@@ -8,6 +8,7 @@ from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.tables.table_options import (
     options_in,
 )
+from flotta_cluster.times import format_duration
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.table_commands import SetTableOptions
@@ -68,6 +69,8 @@ def _describe_change(table: Table, option: str) -> str:
             return _growth(table)
         case "leader_zone":
             return f"; it prefers leaders in zone {value}" if value else "; it has no leader zone"
+        case "default_ttl_ms":
+            return f"; its default TTL is {format_duration(value)}" if value else "; it has no default TTL"
     return f"; {option} is {value}" if value else f"; {option} is cleared"
 
 

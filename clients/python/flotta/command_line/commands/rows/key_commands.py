@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -23,6 +24,7 @@ from flotta._core.plaintext import TrustedAddress
 from flotta.command_line.endpoints import Endpoints
 from flotta.command_line.output import write_value
 from flotta.command_line.support import Exit, as_json, duration_ms, fail, find, run, value_bytes
+from flotta.command_line.times import iso_time
 from flotta.models import Consistency, Entry
 
 if TYPE_CHECKING:
@@ -38,6 +40,9 @@ def put(
     *,
     file: Path | None = None,
     ttl: str | None = None,
+    expire_at: str | None = None,
+    keep_expiry: bool = False,
+    persist: bool = False,
     if_version: int | None = None,
     if_absent: bool = False,
     table: str = DEFAULT_TABLE,
@@ -57,14 +62,28 @@ def put(
     """
     if if_version is not None and if_absent:
         fail("--if-version and --if-absent are mutually exclusive", Exit.USAGE, "use one of them")
+    if (ttl is not None) + (expire_at is not None) + keep_expiry + persist > 1:
+        fail("--ttl, --expire-at, --keep-expiry and --persist are mutually exclusive", Exit.USAGE, "use one of them")
     where = find(gateway=gateway)
     name = os.fsencode(key)
     data = value_bytes(value, file)
     ttl_ms = None if ttl is None else duration_ms(ttl, "--ttl")
+    moment = (
+        None if expire_at is None else datetime.fromisoformat(iso_time(expire_at, "--expire-at", datetime.now(UTC)))
+    )
 
     async def work() -> int:
         async with _connected(AsyncClient, where, timeout) as client:
-            return await client.table(table).put(name, data, ttl_ms=ttl_ms, if_version=if_version, if_absent=if_absent)
+            return await client.table(table).put(
+                name,
+                data,
+                ttl_ms=ttl_ms,
+                expire_at=moment,
+                keep_expiry=keep_expiry,
+                persist=persist,
+                if_version=if_version,
+                if_absent=if_absent,
+            )
 
     version = run(work(), where)
     print(json.dumps(as_json("key", name) | {"version": version}) if json_ else f"version {version}")

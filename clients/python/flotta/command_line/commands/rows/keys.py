@@ -32,6 +32,11 @@ _DESCRIBED: dict[str, Any] = {
         Path | None, Option("--file", "-f", metavar="PATH", help="Read the value from a file; - is stdin.")
     ],
     "ttl": Annotated[str | None, Option("--ttl", metavar="TIME", help="Time to live, e.g. 90s, 15m or 7d.")],
+    "expire_at": Annotated[
+        str | None, Option("--expire-at", metavar="TIME", help="Expiry time, e.g. '2031-12-24 09:30'.")
+    ],
+    "keep_expiry": Annotated[bool, Option("--keep-expiry", help="Keep the expiry time of an existing key.")],
+    "persist": Annotated[bool, Option("--persist", help="Never expire, even if the table has a default TTL.")],
     "if_version": IfVersion,
     "if_absent": Annotated[bool, Option("--if-absent", help="Only if the key does not exist.")],
     "raw": Annotated[bool, Option("--raw", help="Write the raw bytes, without a newline.")],

@@ -62,6 +62,8 @@ def load(
     comment: record_flags.Comment = "",
     unescape: record_flags.Unescape = False,
     first_row: record_flags.FirstRow = 1,
+    expire_from: record_flags.ExpireFrom = "",
+    ttl: record_flags.Ttl = None,
     encoding: Annotated[
         str,
         Option("--encoding", metavar="NAME", help="Encoding of a file without a byte order mark, such as cp1252."),
@@ -92,6 +94,8 @@ def load(
     Without --key, the file is JSON Lines or CSV, as `flotta export` writes it. Each row needs key and value, or
     key_base64 and value_base64 for binary data. ttl_ms or expire_time_ms is optional.
 
+    Rows that have already expired are skipped and counted. Rows without an expiry get the table's default TTL.
+
     The whole file is checked and compared with the table first. If a key has a different value there, nothing is
     written, unless you pass --replace or --if-absent.
 
@@ -103,6 +107,7 @@ def load(
 
     Examples:
         flotta load trips.csv --table trips --key day,driver
+        flotta load trips.csv --table recent --key day,driver --expire-from day --ttl 90d --zone UTC
         flotta load users.csv --check
         flotta load users.csv --table users --if-absent
     """
@@ -127,6 +132,8 @@ def load(
         comment=comment,
         unescape=unescape,
         first_row=first_row,
+        expire_from=expire_from,
+        ttl_ms=record_flags.parse_ttl_ms(ttl),
     )
     record_flags.check_combination(options)
     request = _LoadRequest(
@@ -273,6 +280,7 @@ class _Load:
             on_conflict=request.on_conflict,
             is_same=records.is_same,
             unit=records.unit,
+            default_ttl_ms=next((info.default_ttl_ms for info in client.tables() if info.name == request.table), 0),
         )
         return loading
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.requests.txn_checks import step_key
+from flotta_cluster.requests.txn_checks import put_of, step_key
 from flotta_proto.flotta import txn_pb2 as pb
 from typer import Argument
 
@@ -108,7 +108,7 @@ def _facts(step: pb.Step, result: pb.StepResult) -> dict[str, Any]:
         return {"rows": rows, "more": result.more}
     if kind in _ADDS:
         return {"number": result.number}
-    return {} if kind == "put" else {"count": result.count}
+    return {} if put_of(step) is not None else {"count": result.count}
 
 
 def _print_result(step: pb.Step, result: pb.StepResult) -> None:
