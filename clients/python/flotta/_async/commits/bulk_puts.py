@@ -61,7 +61,7 @@ async def put_many(
     atomic: bool,
     timeout_ms: Duration | None,
 ) -> None:
-    """`times`: the expiry time of each key; `expiry` applies to those without one."""
+    """Write the entries. `times`: the expiry time of each key; `expiry` applies to those without one."""
     arguments.flag("atomic", atomic)
     values = arguments.entries(entries, None if calls.values is None else calls.encode)
     own_expiries = {} if times is None else expiries_by_key(times, values)
