@@ -14,9 +14,10 @@ from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
+from flotta_storage.core.index_catalog import IndexSpec
 
 from tests.simulation.calm_cluster import small_cluster
-from tests.simulation.transactions.cross_shard_steps import NUMBERS, Node, commit, new_key, puts
+from tests.simulation.transactions.cross_shard_steps import NUMBERS, Node, commit, create, new_key, puts
 
 pytestmark = pytest.mark.slow
 
@@ -69,6 +70,20 @@ def test_commit_with_stale_reads_does_not_queue(node):
     node.cluster.wait(300)
     reserve(node, puts(reserved), 0, ticket)
     assert (call.result().status.code, call.result().succeeded) == (Status.OK, False)
+
+
+def test_duplicate_of_an_earlier_attempt_does_not_hide_stale_reads():
+    """The value may come from the stale read, so the function must run again."""
+    with small_cluster(shards=2) as cluster:
+        node, stale, email = Node(cluster), new_key(0), b'{"email": "x"}'
+        create(node, "home")
+        node.set_indexes(IndexSpec(1, "email", True, (("email", 1, b""),)))
+        node.ask(pb.PUT, key=new_key(), value=email)
+        node.ask(pb.PUT, 0, key=stale, value=b"newer")
+        node.ask(pb.RESERVE, 0, puts(stale), ticket=1, hold_ms=HOLD_MS_MAX)
+        txn = Txn(compares=reads(stale).compares, success=puts(stale, new_key(), value=email).success)
+        response = commit(node, ("home", puts(b"k")), ("", txn))
+        assert (response.status.message, response.status.code, response.succeeded) == ("", Status.OK, False)
 
 
 @pytest.mark.parametrize("rival", [reads, puts])

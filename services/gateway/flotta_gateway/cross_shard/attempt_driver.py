@@ -123,6 +123,7 @@ class AttemptDriver:
 
         `is_outdated`: the request must not commit, so it needs no part but the home's.
         """
+        self.duplicate = None
         home, *others = parts
         identity = self._new_identity(home, map_version)
         if others and home.group not in self._fences:
