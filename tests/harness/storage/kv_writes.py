@@ -1,18 +1,19 @@
-"""Encodes the writes of tests, one step after the other, as `flotta_storage.core.writes.write_payload` does at once."""
+"""Encodes the writes of tests, one step after the other, as `log_entries.write_payload` does at once."""
 
 from __future__ import annotations
 
 from flotta_replica.codec import command_encoder
 from flotta_replica.dedup import FINGERPRINT_BYTES
-from flotta_storage.core import writes
 from flotta_storage.core.writes import DELETE, HEADER, IF_NOT_EXISTS, WRITE, WRITE_VERSION, Write
+
+from tests.harness.storage import log_entries
 
 encode_payload = command_encoder(WRITE, WRITE_VERSION)
 """`encode_payload(stamp_ms, args)`: the log entry of one write."""
 
 
 def fingerprint(write: Write) -> bytes:
-    return writes.fingerprint(
+    return log_entries.fingerprint(
         _flags(write), write.ttl_ms, write.if_version_equals, write.key, write.request_id, write.value
     )
 

@@ -20,9 +20,9 @@ from flotta_storage.core.writes import Write
 from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.mirrors.mirror_command import mirror_payload
-from flotta_storage.txns.txn_command import txn_payload
 
 from tests.harness.storage.kv_writes import encode_payload, encode_write, fingerprint
+from tests.harness.storage.log_entries import txn_payload
 
 NAMES: Final = [b"%d" % number for number in range(12)]
 KINDS: Final = ["write"] * 8 + ["txn"] * 4 + ["calls", "load", "expire", "expire", "clear", "mirror", "time"]

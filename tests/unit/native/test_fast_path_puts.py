@@ -40,7 +40,7 @@ from flotta_replica.machine import Machine
 from flotta_runtime.monitoring.metrics import Metrics
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
-from flotta_storage.core.writes import decode_write, write_payload
+from flotta_storage.core.writes import decode_write
 from flotta_storage.cross_shard.home_commands import decide_payloads
 from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
 from flotta_storage.replicas.replica_table import ReplicaTable
@@ -48,10 +48,10 @@ from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.connection import Connections
 from flotta_storage.serving.node_metrics import NodeMetrics
 from flotta_storage.serving.request_links import _RequestLink
-from flotta_storage.txns.txn_command import txn_payload
 from flotta_storage.txns.txn_replies import txn_reply
 
 from tests.harness.storage.log_commands import decode_command
+from tests.harness.storage.log_entries import txn_payload, write_payload
 from tests.unit.native.native_cluster import GROUP, replica
 from tests.unit.native.native_links import TIMEOUT_S, Pair
 

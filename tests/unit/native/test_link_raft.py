@@ -11,8 +11,8 @@ import flotta_native as native
 import pytest
 from flotta_proto.flotta.storage_pb2 import Reply, ReplyFrame
 from flotta_proto.kvdb.gateway_pb2 import Status
-from flotta_storage.core.writes import write_payload
 
+from tests.harness.storage.log_entries import write_payload
 from tests.harness.waiting import wait_until
 from tests.unit.native.native_cluster import GROUP, replica
 from tests.unit.native.native_links import (

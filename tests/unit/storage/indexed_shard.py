@@ -16,7 +16,6 @@ from flotta_storage.backups.restored_rows import load_payload
 from flotta_storage.calls.calls_command import calls_payload, done_of, round_name
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.index_catalog import IndexSpec
-from flotta_storage.core.writes import write_payload
 from flotta_storage.cross_shard.home_commands import decide_payloads
 from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
 from flotta_storage.deletion.clear_command import clear_payload
@@ -25,8 +24,8 @@ from flotta_storage.indexes.build_commands import build_payload, define_payload
 from flotta_storage.replicas.read_gate import open_view
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.scans.chunks import Chunk
-from flotta_storage.txns.txn_command import txn_payload
 
+from tests.harness.storage.log_entries import txn_payload, write_payload
 from tests.unit.storage.split_children import REGISTRY, T0, VOTERS, entry
 
 PLAIN = IndexSpec(ord("#"), "name", False, (("a", 1, b""),))

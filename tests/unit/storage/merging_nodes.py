@@ -10,9 +10,9 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_replica.machine import Machine
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
-from flotta_storage.core.writes import write_payload
 from flotta_storage.replicas.replica_table import Replica
 
+from tests.harness.storage.log_entries import write_payload
 from tests.unit.storage.handler_setup import Setup
 
 KEYS = [b"%03d" % number for number in range(400)]

@@ -13,9 +13,9 @@ from flotta_replica.codec import command_encoder
 from flotta_storage.core import keys
 from flotta_storage.core.limits import Limits
 from flotta_storage.core.rows import value_of
-from flotta_storage.txns.txn_command import txn_payload
 
 from tests.harness.queues.queue_steps import MAIL, lease
+from tests.harness.storage.log_entries import txn_payload
 from tests.unit.storage.handler_setup import Setup
 
 

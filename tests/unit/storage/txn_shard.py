@@ -11,9 +11,10 @@ from flotta_replica.machine import Machine
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.writes import Write
-from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, txn_payload
+from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 
 from tests.harness.storage.kv_writes import encode_payload, encode_write
+from tests.harness.storage.log_entries import txn_payload
 
 NOW_MS = 1_700_000_000_000
 

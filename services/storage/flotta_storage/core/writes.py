@@ -8,12 +8,11 @@ fingerprint is there exactly when the request id is. Version 2 has the last two 
 from __future__ import annotations
 
 import enum
-import hashlib
 import struct
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from flotta_replica.codec import FORMAT_COMMAND, HEAD, wire_name
+from flotta_replica.codec import wire_name
 from flotta_replica.dedup import FINGERPRINT_BYTES
 
 WRITE: Final = "kv.write"
@@ -21,8 +20,6 @@ WRITE_VERSION: Final = 1
 EXTENDED_WRITE: Final = wire_name(WRITE, 2)
 
 HEADER = struct.Struct(">BQQQHH")
-_WIRE = wire_name(WRITE, WRITE_VERSION)
-_BOTH_HEADS = struct.Struct(HEAD.format + f"{len(_WIRE)}s" + HEADER.format[1:])
 DELETE = 1
 IF_NOT_EXISTS = 2
 EXPIRES_AT = 4  # the field of the TTL has the expiry time
@@ -72,35 +69,6 @@ class WriteResult:
     version: int = 0
     duplicate: bool = False
     violation: bytes = b""
-
-
-def fingerprint(flags: int, ttl_ms: int, if_version_equals: int, key: bytes, request_id: bytes, value: bytes) -> bytes:
-    """Distinguishes two payloads under one request id. The epoch is not part of the payload, since a retry may have
-    another one."""
-    header = HEADER.pack(flags, 0, ttl_ms, if_version_equals, len(key), len(request_id))
-    return hashlib.blake2b(b"".join((header, key, request_id, value)), digest_size=FINGERPRINT_BYTES).digest()
-
-
-def write_payload(
-    stamp_ms: int,
-    key: bytes,
-    value: bytes,
-    delete: bool,
-    epoch: int,
-    ttl_ms: int,
-    if_version_equals: int,
-    if_not_exists: bool,
-    request_id: str,
-) -> bytes:
-    """The log entry of one write."""
-    flags = (DELETE if delete else 0) | (IF_NOT_EXISTS if if_not_exists else 0)
-    request = request_id.encode()
-    heads = _BOTH_HEADS.pack(
-        FORMAT_COMMAND, stamp_ms, len(_WIRE), _WIRE, flags, epoch, ttl_ms, if_version_equals, len(key), len(request)
-    )
-    if not request:
-        return b"".join((heads, key, value))
-    return b"".join((heads, key, request, fingerprint(flags, ttl_ms, if_version_equals, key, request, value), value))
 
 
 def decode_write(args: bytes) -> Write:

@@ -26,6 +26,7 @@ from typing import Final
 from flotta_cluster.hashing import table_of
 from flotta_cluster.tables import namespace_rows
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateCorrupt, Unknown
+from flotta_native import RequestRules
 from flotta_proto.flotta.locks_pb2 import LockAnswer, LockRequest
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, DeleteStep, PutStep, Step, Txn
@@ -40,7 +41,7 @@ from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.txns.txn_command import TxnKind, txn_payload
+from flotta_storage.txns.txn_command import TxnKind
 from flotta_storage.views.view_requests import Timer
 
 LOG_MS: Final = 5_000
@@ -349,7 +350,8 @@ class LockKeeper:
         epoch = state.epoch if state is not None else 0
         stamp_ms = self._shards.stamps.of(replica)
         payloads = [
-            txn_payload(stamp_ms, epoch, namespace_rows.LOCK_COUNTER_KEY, "", txn.SerializeToString()) for txn in txns
+            RequestRules.txn_entry(stamp_ms, epoch, namespace_rows.LOCK_COUNTER_KEY, "", txn.SerializeToString(), 0)
+            for txn in txns
         ]
         self._shards.groups.propose_many_with(replica.group, payloads, done, LOG_MS)
 

@@ -18,6 +18,7 @@ from flotta_cluster.hashing import has_tags, table_of
 from flotta_cluster.health.kinds import SCHEDULES_STOPPED
 from flotta_cluster.text_format import name_some
 from flotta_consensus.api import Committed, Outcome, StateCorrupt
+from flotta_native import RequestRules
 from flotta_proto.flotta.storage_pb2 import TXN, Operation, Reply
 from flotta_runtime.logging import get_logger
 from prometheus_client.core import GaugeMetricFamily, Metric
@@ -28,7 +29,7 @@ from flotta_storage.queues.queue_rounds import queue_time_ms
 from flotta_storage.queues.shard_schedules import ShardSchedules
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.txns.txn_command import TxnKind, txn_payload
+from flotta_storage.txns.txn_command import TxnKind
 
 ROUND_MS: Final = 1_000
 REFUSED_MS: Final = 5_000  # until a refused tick is planned again
@@ -145,7 +146,7 @@ class Ticker(Collector):
             if txn is None:
                 continue
             if refusal is None:
-                payloads[key] = txn_payload(now_ms, shard.state.epoch, key, "", txn.SerializeToString())
+                payloads[key] = RequestRules.txn_entry(now_ms, shard.state.epoch, key, "", txn.SerializeToString(), 0)
             else:
                 schedules.postpone(key, refusal.message, now_ms + REFUSED_MS)
         if not payloads:

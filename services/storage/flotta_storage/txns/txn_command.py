@@ -19,8 +19,8 @@ from flotta_cluster.hashing import is_within_one_tag
 from flotta_cluster.requests.txn_checks import key_ranges, point_keys
 from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_replica.api import Overlay, Row
-from flotta_replica.codec import command_encoder, encode_value
-from flotta_replica.dedup import FINGERPRINT_BYTES, fingerprint
+from flotta_replica.codec import encode_value
+from flotta_replica.dedup import FINGERPRINT_BYTES
 
 from flotta_storage.core import keys
 from flotta_storage.core.shard_state import ShardState
@@ -29,7 +29,6 @@ TXN: Final = "kv.txn"
 _HEADER = struct.Struct(">BQHH")  # flags, epoch, bytes of the key, bytes of the request id
 _AGAIN = 1  # flag of calls that earlier releases logged: if the compares fail, the leader runs the function again
 _OUTCOME = struct.Struct(">BQ")
-_ENCODERS: Final = {version: command_encoder(TXN, version) for version in (1, 2, 3)}
 
 
 class TxnKind(enum.IntEnum):
@@ -71,14 +70,6 @@ class LoggedTxn:
     fingerprint: bytes
     txn: Txn
     again: bool
-
-
-def txn_payload(stamp_ms: int, epoch: int, key: bytes, request_id: str, txn: bytes, version: int = 1) -> bytes:
-    """The log entry of a transaction that was checked."""
-    request = request_id.encode()
-    mark = fingerprint(b"txn", key, request, txn) if request else b""
-    header = _HEADER.pack(0, epoch, len(key), len(request))
-    return _ENCODERS[version](stamp_ms, b"".join((header, key, request, mark, txn)))
 
 
 def decode_txn(args: bytes) -> LoggedTxn:

@@ -29,13 +29,12 @@ from flotta_storage.core.resharding.open_splits import OpenSplit, encode_open_sp
 from flotta_storage.core.rows import encode_row, header_of
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state, new_shard_state
 from flotta_storage.core.timed_ids import PROMPT_MS
-from flotta_storage.core.writes import write_payload
 from flotta_storage.cross_shard.home_commands import decide_payloads, fence_payload
 from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.queues.take_command import take_payload
-from flotta_storage.txns.txn_command import txn_payload
 
+from tests.harness.storage.log_entries import txn_payload, write_payload
 from tests.harness.storage.model.shard_pair import MEMBERS, ShardPair
 
 T = TypeVar("T")

@@ -40,7 +40,6 @@ from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.replica_decisions import AskMembership, MembershipAnswer
 from flotta_storage.core.resharding.open_splits import Child, decode_open_split
 from flotta_storage.core.shard_state import read_state
-from flotta_storage.core.writes import write_payload
 from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.deletion.expire_command import expire_payload, held_sweep_payload
 from flotta_storage.replicas.records import NodeRecords
@@ -52,6 +51,7 @@ from flotta_storage.split.split_commands import Split, prune_payload, split_payl
 from flotta_storage.upkeep.replica_manager import ReplicaManager, open_machines
 
 from tests.harness.sim.result import RunResult, run_to_result
+from tests.harness.storage.log_entries import write_payload
 from tests.harness.storage.split_oracle import child_rows, difference
 from tests.simulation.worlds.cluster.workloads.clears import few_rows_are_many
 from tests.simulation.worlds.split.progress import has_progress_run, run_progress

@@ -19,8 +19,9 @@ from flotta_storage.core.txn_limits import (
     StepFailure,
 )
 from flotta_storage.cross_shard.part_commands import PARTS_BYTES_MAX, PARTS_MAX, prepare_payloads
-from flotta_storage.txns.txn_command import TxnKind, txn_payload
+from flotta_storage.txns.txn_command import TxnKind
 
+from tests.harness.storage.log_entries import txn_payload
 from tests.harness.storage.model.shard_pair import ShardPair
 
 NOW_MS = 1_700_000_000_000

@@ -21,11 +21,12 @@ from flotta_storage.core.keys import LEDGER_KEY, SHARD_KEY, data_key
 from flotta_storage.core.rows import READ_AT_ONCE, encode_row
 from flotta_storage.core.txn_limits import READ_BYTES_MAX
 from flotta_storage.core.write_runs import WriteResults
-from flotta_storage.core.writes import WriteKind, WriteResult, write_payload
+from flotta_storage.core.writes import WriteKind, WriteResult
 from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
 from flotta_storage.deletion.expire_command import expire_payload
-from flotta_storage.txns.txn_command import TxnKind, txn_payload
+from flotta_storage.txns.txn_command import TxnKind
 
+from tests.harness.storage.log_entries import txn_payload, write_payload
 from tests.harness.storage.model.shard_pair import MEMBERS
 from tests.unit.storage.storage_support import LiveDictView
 

@@ -19,11 +19,11 @@ from flotta_storage.command_registry import new_registry
 from flotta_storage.core import dedup
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.shard_state import read_state
-from flotta_storage.core.writes import write_payload
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.merge import merge_source
 from flotta_storage.reads.row_reads import next_expiries_ms
 
+from tests.harness.storage.log_entries import write_payload
 from tests.harness.storage.native_reader import ranges_in, read_part
 
 pytestmark = pytest.mark.slow

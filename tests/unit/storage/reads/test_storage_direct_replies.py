@@ -9,10 +9,10 @@ from flotta_consensus.api import EntryKind, LogEntry
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, Status
 from flotta_runtime.monitoring.metrics import Metrics
-from flotta_storage.core.writes import write_payload
 from flotta_storage.requests.connection import UNCOUNTED_BYTES, Connection
 from flotta_storage.serving.node_metrics import NodeMetrics
 
+from tests.harness.storage.log_entries import write_payload
 from tests.unit.native.native_links import TIMEOUT_S, Pair
 from tests.unit.storage.handler_setup import Setup, Silent, get, put
 

@@ -13,13 +13,13 @@ from flotta_consensus.api import EntryKind, LogEntry
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, STRONG, Status
 from flotta_storage.core.shard_state import Stage
-from flotta_storage.core.writes import write_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.connection import FRAME_BYTES, JOINED_BYTES, Connection
 from flotta_storage.scans.chunks import STEP_BYTES, STEP_ROWS
 from flotta_storage.scans.scan_requests import PASS_MS, RUNNING_MAX
 from flotta_storage.serving.fast_path_reads import FastPathReads
 
+from tests.harness.storage.log_entries import write_payload
 from tests.unit.storage.handler_setup import Setup, Silent, get, put
 
 SHARD = "shard-0"

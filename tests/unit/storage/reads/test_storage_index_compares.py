@@ -27,8 +27,9 @@ from flotta_storage.cross_shard.part_commands import finish_payload, prepare_pay
 from flotta_storage.deletion.clear_command import ClearKind, clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.indexes.build_commands import build_payload, define_payload
-from flotta_storage.txns.txn_command import TxnKind, txn_payload
+from flotta_storage.txns.txn_command import TxnKind
 
+from tests.harness.storage.log_entries import txn_payload
 from tests.harness.storage.shard_entries import write_entry
 
 BY_ROOM = IndexSpec(1, "by_room", False, (("room", 1, b""),), SecondRules())

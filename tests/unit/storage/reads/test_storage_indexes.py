@@ -15,7 +15,7 @@ from flotta_storage.core import keys
 from flotta_storage.core.index_catalog import POSITION_AT, IndexPhase, IndexSpec, SecondRules
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import FORMAT_TIMED_IDS_LEDGER
-from flotta_storage.core.writes import WriteKind, write_payload
+from flotta_storage.core.writes import WriteKind
 from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
 from flotta_storage.deletion.clear_command import ClearKind, clear_payload
 from flotta_storage.indexes.build_commands import VIOLATIONS_MAX, build_payload, define_payload, tighten_payload
@@ -24,8 +24,9 @@ from flotta_storage.replicas.digest import digest
 from flotta_storage.split.child_machines import begin_children, complete_children
 from flotta_storage.split.early_copy import ChildPlan, EarlyCopy
 from flotta_storage.split.split_commands import Split, SplitKind, prune_payload, split_payload
-from flotta_storage.txns.txn_command import TxnKind, txn_payload
+from flotta_storage.txns.txn_command import TxnKind
 
+from tests.harness.storage.log_entries import txn_payload, write_payload
 from tests.unit.storage.indexed_shard import PLAIN, Shard, document, txn_of
 from tests.unit.storage.split_children import CHILDREN, REGISTRY, T0, VOTERS, content, entry, make, records
 

@@ -11,13 +11,13 @@ from flotta_proto.flotta import cross_shard_pb2 as cross
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_storage.core.index_catalog import IndexPhase, IndexSpec, SecondRules
 from flotta_storage.core.shard_state import Stage
-from flotta_storage.core.writes import write_payload
 from flotta_storage.cross_shard.part_commands import prepare_payloads
 from flotta_storage.indexes.build_commands import build_payload, define_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.connection import Connection
 from flotta_storage.scans.scan_checks import SCAN_BYTES_MAX
 
+from tests.harness.storage.log_entries import write_payload
 from tests.unit.storage.handler_setup import Setup, Silent
 
 

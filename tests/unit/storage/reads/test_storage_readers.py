@@ -22,7 +22,6 @@ from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.engine.small_engine import SmallEngine
 from flotta_storage.core.index_catalog import IndexSpec, SecondRules
 from flotta_storage.core.rows import header_of, value_of
-from flotta_storage.core.writes import write_payload
 from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.replicas.read_gate import open_view
@@ -33,6 +32,7 @@ from flotta_storage.scans.scan_requests import ShardScanner
 from flotta_storage.serving.fast_path_reads import FastPathReads
 
 from tests.harness.storage import python_reader
+from tests.harness.storage.log_entries import write_payload
 from tests.unit.storage.indexed_shard import PLAIN, Shard, chunk_of, document
 
 pytestmark = pytest.mark.slow

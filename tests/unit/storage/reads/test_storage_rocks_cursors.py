@@ -11,8 +11,8 @@ from flotta_replica.machine import Machine
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.shard_state import read_state
-from flotta_storage.core.writes import write_payload
 
+from tests.harness.storage.log_entries import write_payload
 from tests.harness.storage.native_reader import read_part
 
 ROWS = 600

@@ -16,7 +16,6 @@ from flotta_replica.machine import Machine
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.mirror_progress import MirrorProgress, decode_progress, encode_progress
-from flotta_storage.core.writes import write_payload
 from flotta_storage.deletion.clear_command import ClearKind, clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.split.child_machines import complete_children
@@ -25,6 +24,7 @@ from flotta_storage.split.split_commands import Split, SplitKind, prune_payload,
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.harness.storage.log_entries import write_payload
 from tests.harness.storage.machine_names import machines
 from tests.unit.storage.split_children import (
     CHILDREN,

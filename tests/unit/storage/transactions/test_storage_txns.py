@@ -26,9 +26,10 @@ from flotta_storage.core.writes import Write
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.merge import merge_source
 from flotta_storage.split.split_commands import Split, SplitKind, split_payload
-from flotta_storage.txns.txn_command import TxnKind, txn_payload
+from flotta_storage.txns.txn_command import TxnKind
 
 from tests.harness.storage.kv_writes import encode_payload, encode_write
+from tests.harness.storage.log_entries import txn_payload
 from tests.unit.storage.txn_shard import NOW_MS, Shard
 
 pytestmark = pytest.mark.slow

@@ -8,12 +8,13 @@ from flotta_proto.flotta.storage_pb2 import DELETE, PUT, Operation
 from flotta_storage.core import limits
 from flotta_storage.core.rows import RowHeader, encode_row, header_of, value_of
 from flotta_storage.core.shard_state import decode_state, encode_state, new_shard_state
-from flotta_storage.core.writes import Write, decode_write, write_payload
+from flotta_storage.core.writes import Write, decode_write
 from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.harness.storage.kv_writes import encode_payload, encode_write, fingerprint
 from tests.harness.storage.log_commands import decode_command
+from tests.harness.storage.log_entries import write_payload
 
 pytestmark = pytest.mark.slow
 
