@@ -41,6 +41,7 @@ async def test_a_table_is_created_read_changed_and_dropped(tmp_path: Path) -> No
             "mirror": False,
             "grow": False,
             "leader_zone": "",
+            "default_ttl_ms": 0,
         }
         assert await names(web) == ["default", ODD]
 

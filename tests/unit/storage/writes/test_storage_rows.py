@@ -54,6 +54,8 @@ def test_expiry_includes_its_instant(expire_ms: int, now_ms: int, expired: bool)
         if_not_exists=st.booleans(),
         request_id=st.binary(max_size=10),
         fingerprint=st.just(b""),
+        expire_at_ms=st.just(0),  # these two need version 2
+        keeps_expiry=st.just(False),
     )
 )
 def test_write_arguments_round_trip(write: Write) -> None:

@@ -26,6 +26,7 @@ def gateway() -> Iterator[FakeGateway]:
 
 
 PLAIN = {"read_only": False, "value_bytes_max": 0, "tags": False, "mirror": False, "grow": False, "leader_zone": ""}
+PLAIN |= {"default_ttl_ms": 0}
 
 
 class Shell:
