@@ -10,6 +10,6 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 
 def check_known_fields(name: str, message: Message) -> None:
     """Raise InvalidArgument if the message itself has an unknown field. The messages within it are not checked."""
-    for unknown in UnknownFieldSet(message):
-        text = f"{name} has field number {unknown.field_number}, which this gateway does not know"
+    if unknown := UnknownFieldSet(message):
+        text = f"{name} has field number {unknown[0].field_number}, which this gateway does not know"
         raise InvalidArgument(text, ErrorInfo(field=name))
