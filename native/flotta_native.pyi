@@ -84,7 +84,6 @@ __all__ = [
     "chain_problem",
     "encode_changes",
     "key_hashes",
-    "pack_round",
     "read_rows",
     "snappy_pack",
     "snappy_unpack",
@@ -126,10 +125,6 @@ def snappy_pack(data: bytes) -> bytes:
 def snappy_unpack(packed: bytes, bytes_max: int) -> bytes:
     """The inverse of `snappy_pack`. ValueError if a chunk is corrupt or incomplete, or the result exceeds
     `bytes_max`."""
-
-def pack_round(head: bytes, after: bytes, name: bytes, writes: Mapping[bytes, bytes | None], kept: bool) -> bytes:
-    """A serialised `flotta.database.v1.Round` without range deletes, behind `head`. `after`, `name` and `kept` are its
-    fields of these names. `writes` has the value of each written row, and None for a deleted one."""
 
 @type_check_only
 class _RocksIterator(Protocol):
@@ -225,6 +220,30 @@ class RequestRules:
     @staticmethod
     def is_simple_txn(txn: bytes) -> bool:
         """Whether a lane may take it: it is valid and writes, has no range, and returns no row."""
+    @staticmethod
+    def check_step(kind: int, message: bytes) -> None:
+        """Check a `Prepare` or a `Decide`, except for its transaction and queries."""
+    @staticmethod
+    def check_compares(kind: int, message: bytes) -> None:
+        """Check the queries of a `Prepare` or a `Decide`."""
+    @staticmethod
+    def check_reads(queries: Sequence[bytes]) -> None:
+        """Check the `IndexRead`s of a transaction, of all tables together."""
+    @staticmethod
+    def attempt_ms(request_id: bytes) -> int | None:
+        """The time of the first attempt, if the id names one."""
+    @staticmethod
+    def usage(only_reads: bool, size: int, txn: bytes | None, queries: int) -> list[int]:
+        """The requests, bytes and keys that a request counts against a quota. `size`: of its key and value."""
+    @staticmethod
+    def transfer_ms(size: int) -> int:
+        """How much longer an attempt may take for a request of this size."""
+    @staticmethod
+    def early_us(left_us: int) -> int:
+        """How long before its deadline a call is answered."""
+    @staticmethod
+    def keeps_session(session_shards: int, shard_count: int) -> bool:
+        """Whether a revision that a session saw with this number of shards (0: unknown) is still that of its key."""
     @staticmethod
     def check_key(key: bytes) -> None: ...
     @staticmethod
@@ -334,15 +353,11 @@ class _LiveRows(Protocol):
     """The present rows of a replica."""
 
     def stream(self, low: bytes, high: bytes, /, *, reverse: bool) -> _Rows: ...
-    def stream_keys(self, low: bytes, high: bytes, /, *, reverse: bool) -> _Rows:
-        """Like `stream`, for many keys without their values."""
 
 @type_check_only
 class _ShardState(Protocol):
     """The record of a shard."""
 
-    @property
-    def table(self) -> str: ...
     @property
     def epoch(self) -> int: ...
     @property
@@ -381,11 +396,6 @@ class _ShardView(Protocol):
     def group_ms(self) -> int: ...
     @property
     def checks_locks(self) -> bool: ...
-    @property
-    def indexes(self) -> dict[int, Any]:
-        """The earlier results of `index`."""
-    def index(self, index_id: int, /) -> _OpenIndex | None:
-        """None if the index is not built."""
     def wall_ms(self) -> int:
         """The time by which a row that group time has not expired ends a read."""
     def writers_of(self, keys: list[bytes], /) -> Sequence[int]:
@@ -656,6 +666,12 @@ class Applier:
     ) -> AppliedRun:
         """Apply the first entry, which has `revision`, and as many of the following ones as fit into its run. `ledger`
         and `now_ms` are the shard's before them."""
+    def own(self, keys: Sequence[bytes]) -> list[bool]: ...
+    def admits(self, epoch: int, key: bytes) -> bool:
+        """Whether a request that was routed by `epoch` may use the key. 0: its sender knew no epoch."""
+    @staticmethod
+    def footprint(txn: bytes) -> tuple[list[bytes], list[bytes], list[tuple[bytes, bytes]], list[tuple[bytes, bytes]]]:
+        """Of a serialised `Txn`: the keys that it only reads and that it writes, and the ranges to read and clear."""
     def read_txn(self, host: _RowsHost, txn: bytes, revision: int, now_ms: int) -> _Outcome:
         """Run a serialised `flotta.txn.v1.Txn` that only reads."""
     def earlier_outcomes(
@@ -702,47 +718,39 @@ class _Connection(Protocol):
     def answer_frames(self, frames: list[bytes], requests: int, /) -> None: ...
 
 @type_check_only
-class _ArrivingChunk(_Chunk, Protocol):
-    """The chunk of a scan that takes its first step when it arrives."""
-
-    @property
-    def reader(self) -> ScanReader: ...
-    def blocker(self) -> object | None:
-        """None unless the ended chunk has to wait for a lock."""
-    def close(self) -> None: ...
-
-# The native code hands these objects back to Python, which needs more of them than their bounds declare.
-_ReplicaT = TypeVar("_ReplicaT", bound=_Replica)
-_ReplicaT_co = TypeVar("_ReplicaT_co", bound=_Replica, covariant=True)
-_ChunkT = TypeVar("_ChunkT", bound=_ArrivingChunk)
-_ConnectionT = TypeVar("_ConnectionT", bound=_Connection)
-_ConnectionT_contra = TypeVar("_ConnectionT_contra", bound=_Connection, contravariant=True)
-
-@type_check_only
-class _ReadLane(_ShardView, Protocol[_ReplicaT_co]):
+class _ReadLane(_ShardView, Protocol):
     """A live view that many reads share, while `version` is that of the replica's machine."""
 
     @property
-    def replica(self) -> _ReplicaT_co: ...
+    def replica(self) -> _Replica: ...
     @property
     def version(self) -> int: ...
     @property
     def applied(self) -> int:
         """The index of the state's last entry."""
     def blocks_gets(self, stored_keys: list[bytes], /) -> bool: ...
-    def may_have_expired_rows(self, is_strong: bool, /) -> bool: ...
+
+# The native code hands these objects back to Python, which needs more of them than their bounds declare.
+_LaneT = TypeVar("_LaneT", bound=_ReadLane)
+_LaneT_contra = TypeVar("_LaneT_contra", bound=_ReadLane, contravariant=True)
+_ConnectionT = TypeVar("_ConnectionT", bound=_Connection)
+_ConnectionT_contra = TypeVar("_ConnectionT_contra", bound=_Connection, contravariant=True)
 
 @type_check_only
-class _Scanner(Protocol[_ReplicaT, _ChunkT, _ConnectionT_contra]):
+class _Scanner(Protocol[_LaneT_contra, _ConnectionT_contra]):
     """The node's queue of scans."""
 
-    def open_at_once(
-        self, request: NodeScan, replicas: list[_ReplicaT], guarantee: int, begun: ScanReader | None, /
-    ) -> _ChunkT:
-        """A chunk that continues with `begun`, or has a reader of its own."""
-    def first_step_divisor(self) -> int: ...
-    def adopt(self, operation: bytes, chunk: _ChunkT, connection: _ConnectionT_contra, /) -> bool:
-        """Queue an unfinished chunk. False: there is no capacity."""
+    def begin_at_once(
+        self,
+        request: NodeScan,
+        lanes: Sequence[_LaneT_contra],
+        guarantee: int,
+        operation: bytes,
+        connection: _ConnectionT_contra,
+        /,
+    ) -> tuple[float, bytes | None, bool]:
+        """Take a scan's first step. Returns its cost in steps, the frame of the reply if the scan has ended, and
+        whether it continues in the queue."""
 
 @type_check_only
 class _Budget(Protocol):
@@ -756,40 +764,23 @@ class _Budget(Protocol):
     def has_room_for_rows(self, own_bytes: int, /) -> bool: ...
 
 @type_check_only
-class _StepLimits(Protocol):
-    """The work of one step of a scan."""
-
-    @property
-    def rows(self) -> int: ...
-    @property
-    def bytes(self) -> int: ...
-    @property
-    def keys(self) -> int: ...
-    @property
-    def block_keys(self) -> int: ...
-
-@type_check_only
 class _ArrivalLimits(Protocol):
     """The work of the scans that take their first step when they arrive."""
 
     @property
-    def step(self) -> _StepLimits: ...
-    @property
     def steps_max(self) -> float: ...
-    @property
-    def step_cost_min(self) -> float: ...
     @property
     def time_ms(self) -> int: ...
 
 @type_check_only
-class _ReadOwner(Protocol[_ReplicaT, _ChunkT, _ConnectionT]):
+class _ReadOwner(Protocol[_LaneT, _ConnectionT]):
     """Python's side of direct reads."""
 
     @property
     def connections(self) -> dict[int, _ConnectionT]:
         """The links whose reads may be taken, by number."""
     @property
-    def scanner(self) -> _Scanner[_ReplicaT, _ChunkT, _ConnectionT] | None:
+    def scanner(self) -> _Scanner[_LaneT, _ConnectionT] | None:
         """None while all reads are to be left."""
     @property
     def budget(self) -> _Budget: ...
@@ -801,7 +792,7 @@ class _ReadOwner(Protocol[_ReplicaT, _ChunkT, _ConnectionT]):
     @property
     def lanes(self) -> dict[str, Any]:
         """The earlier results of `open_lane`."""
-    def open_lane(self, shard_id: str, /) -> _ReadLane[_ReplicaT] | None:
+    def open_lane(self, shard_id: str, /) -> _LaneT | None:
         """None if the shard cannot be read here."""
     def catch_up(self, *groups: int) -> None:
         """Apply the committed entries of these groups."""
@@ -818,15 +809,13 @@ class DirectReads:
         more than `uncounted_bytes` would be unsent there."""
     def poll(
         self,
-        owner: _ReadOwner[_ReplicaT, _ChunkT, _ConnectionT],
+        owner: _ReadOwner[_LaneT, _ConnectionT],
         hub: LinkHub,
         take_events: Callable[[list[tuple[int, int, Any]], list[tuple[int, BaseException]]], None],
     ) -> None:
         """Poll the hub, and answer the reads of the owner's links. `take_events` gets the events that are left, if
         any, and the link and the error of each frame that has failed."""
-    def take(
-        self, owner: _ReadOwner[_ReplicaT, _ChunkT, _ConnectionT], frame: bytes, connection: _ConnectionT
-    ) -> bytes:
+    def take(self, owner: _ReadOwner[_LaneT, _ConnectionT], frame: bytes, connection: _ConnectionT) -> bytes:
         """Answer the reads of an `OperationFrame` to `connection`. Returns a frame of the other requests."""
     def take_counts(self) -> tuple[dict[int, int], int, int]:
         """Counts since the last call: frames by the number of reads taken from them, replies with OK, and replies with

@@ -42,7 +42,8 @@ use flotta_native::fast_path::request::{read, Limits, Method, Request};
 use flotta_native::fast_path::routes::Table;
 use flotta_native::fast_path::scan_call::read_scan;
 use flotta_native::fast_path::scan_request::PageLimits;
-use flotta_native::kv::commit_messages::{read_finish, Decide, Part};
+use flotta_native::fast_path::step_checks::{plain_part, read_finish};
+use flotta_native::fast_path::txn_checks::simple_part;
 use flotta_native::link::wire as link;
 use flotta_native::proto::{bytes_in, Fields, Value};
 use flotta_native::raft::frame::{self, Parsed};
@@ -54,6 +55,7 @@ use flotta_native::raft::wire;
 use flotta_native::rpc::codec::{unpack, Encoding};
 use flotta_native::rpc::deframer::Deframer;
 use flotta_native::rpc::frames::Frames;
+use flotta_native::schema::kind;
 
 pub type Target = fn(&[u8]);
 pub const ALL: &[(&str, Target)] = &[
@@ -255,8 +257,10 @@ pub fn fast_path_requests(input: &[u8]) {
 
 /// A client's transaction across shards, or a step of its commit. Dividing a transaction loses no byte of it.
 pub fn cross_shard(input: &[u8]) {
-    let steps =
-        [Part::of_prepare(input).is_some(), Decide::read(input).is_some(), read_finish(input).is_some()];
+    let is_step =
+        |kind| plain_part(kind, input).is_some_and(|(_, txn)| simple_part(txn, usize::MAX).is_some());
+    let is_decide = is_step(kind::DECIDE) || is_step(kind::DECIDE_QUERIED);
+    let steps = [is_step(kind::PREPARE), is_decide, read_finish(input).is_some()];
     assert!(steps.iter().filter(|is_read| **is_read).count() <= 1);
     let limits = Limits { value_bytes_max: 1 << 10, items_max: 8, batch_bytes_max: 0, has_spans: false };
     let Some(request) = CommitRequest::read(input, limits) else { return };

@@ -17,6 +17,11 @@ LIMITS = {
     },
     "flotta_cluster.indexes.queries": {"ANY_OF_MAX": "usize"},
     "flotta_cluster.indexes.values": {"INDEXED_BYTES_MAX": "usize"},
+    "flotta_cluster.requests.query_checks": {
+        "BOUNDS_BYTES_MAX": "usize",
+        "QUERIED_ROWS_MAX": "usize",
+        "QUERIES_MAX": "usize",
+    },
     "flotta_cluster.requests.request_checks": {"NAME_BYTES_MAX": "usize"},
     "flotta_cluster.requests.request_limits": {
         "BATCH_GET_BYTES_MAX": "usize",

@@ -35,7 +35,6 @@ TYPES = {
     "consistency": "kvdb.gateway.Consistency",
     "cross_request": "flotta.txn.v1.CrossShardRequest",
     "cross_table": "flotta.txn.v1.CrossShardRequest.Table",
-    "database_round": "flotta.database.v1.Round",
     "decide": "flotta.crossshard.v1.Decide",
     "defaulted_step": "flotta.txn.v1.PutStep flotta.txn.v1.AddStep flotta.txn.v1.BoundedAddStep",
     "delete_request": "kvdb.gateway.DeleteRequest",

@@ -3,13 +3,15 @@
 //! The Raft host answers puts early, by what `effects` finds in the entries before them. So `effects` must miss no
 //! request id and no lock that applying an entry would record.
 
+use flotta_native::fast_path::step_checks::plain_part;
 use flotta_native::fast_path::txn_checks::simple_part;
 use flotta_native::kv::changes::{encode, Record, Wanted};
-use flotta_native::kv::commit_messages::{Decide, Part};
 use flotta_native::kv::effects::{is_commit_step, keeps_shard_state, note_locks};
 use flotta_native::kv::entry::{number, stamp_ms, Write, FORMAT, NAME_AT};
 use flotta_native::kv::txn::txn_entry;
+use flotta_native::messages::Decide;
 use flotta_native::proto::{bytes_in, bytes_of, number_in};
+use flotta_native::schema::kind;
 
 pub fn check(entry: &[u8]) {
     let mut ids = Vec::new();
@@ -28,11 +30,13 @@ pub fn check(entry: &[u8]) {
     if let Some(write) = Write::of(entry) {
         assert!(is_known && !is_step && is_noted(write.key, write.request_id) && stamp_ms == write.stamp_ms);
         check_change(entry, &write);
-    } else if let Some(part) = prepare.and_then(Part::of_prepare) {
-        let keys = simple_part(part.txn, usize::MAX).map_or(Vec::new(), |txn| txn.keys);
+    } else if let Some((_, txn)) = prepare.and_then(|args| plain_part(kind::PREPARE, args)) {
+        let keys = simple_part(txn, usize::MAX).map_or(Vec::new(), |txn| txn.keys);
         assert!(is_step && keys.iter().all(|key| locks.contains(&Some(key.to_vec()))));
-    } else if let Some(decide) = args_of("kv.decide@1").and_then(Decide::read) {
-        assert!(is_step && is_noted(decide.key, decide.request_id));
+    } else if let Some(args) = args_of("kv.decide@1").filter(|args| plain_part(kind::DECIDE, args).is_some())
+    {
+        let decide = Decide(args);
+        assert!(is_step && (decide.request_id().is_empty() || is_noted(decide.key(), decide.request_id())));
     } else if let Some(round) = args_of("kv.calls@1").filter(|_| is_known) {
         assert!(bytes_of(round, 8).all(|call| is_noted(bytes_in(call, 1), bytes_in(call, 2))));
     } else if let Some(args) = args_of("kv.txn@1").filter(|_| is_known) {

@@ -1,5 +1,5 @@
 //! One attempt at a two-phase commit, without I/O. The router drives the first attempt of a simple request, and
-//! `cross_shard/attempts.py` all others.
+//! `cross_shard/attempt_driver.py` all others.
 //!
 //! A transaction has one part for each shard. The shard of the first part is its *home*. The other shards prepare their
 //! parts, and vote. One log entry of the home then commits the whole transaction, and the client gets its answer.

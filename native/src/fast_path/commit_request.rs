@@ -5,15 +5,16 @@ use super::commit_parts::ShardPart;
 use super::context::Context;
 use super::request::Limits;
 use super::routes::Table;
+use super::step_checks::{check_reads, SIMPLE_QUERIES_MAX};
 use super::txn_checks::simple_part;
-use crate::kv::index_compares::{is_valid, ENTRIES_MAX, QUERIES_MAX};
-use crate::limits::{KEY_BYTES_MAX, TXN_SHARDS_MAX};
+use crate::limits::TXN_SHARDS_MAX;
 use crate::messages::{CrossShardRequestTable, IndexRead};
 use crate::proto::{once, Fields};
 use crate::schema::cross_request;
 
 /// This many simple transactions stay within the limits for items and bytes.
 const TABLES_MAX: usize = 4;
+const SIMPLE_ROWS_MAX: usize = 1_000;
 
 /// A request with a simple transaction for each of its tables.
 #[derive(Default)]
@@ -50,23 +51,22 @@ impl<'a> CommitRequest<'a> {
 
     fn add_table(&mut self, table: &'a [u8], limits: Limits) -> Option<()> {
         let queries = || CrossShardRequestTable(table).queries();
-        if queries().nth(QUERIES_MAX).is_some()
-            || queries().flat_map(IndexRead::keys).nth(ENTRIES_MAX).is_some()
+        if queries().nth(SIMPLE_QUERIES_MAX).is_some()
+            || queries().flat_map(IndexRead::keys).nth(SIMPLE_ROWS_MAX).is_some()
         {
             return None;
         }
         let table = CrossShardRequestTable::canonical(table)?;
         let is_simple = self.tables.len() < TABLES_MAX
             && self.tables.iter().all(|other| other.name() != table.name())
-            && table.queries().all(has_valid_rows)
+            && check_reads(&table.queries().collect::<Vec<_>>()).is_ok()
             && simple_part(table.txn(), limits.value_bytes_max).is_some();
         is_simple.then(|| self.tables.push(table))
     }
 
     /// Whether the request, divided into these parts, needs a two-phase commit and may have one.
     pub fn allows<'t>(&self, parts: &[ShardPart], table_of: impl Fn(&str) -> &'t Table) -> bool {
-        let mut queries = parts.iter().flat_map(|part| &part.queries).peekable();
-        let has_queries = queries.peek().is_some();
+        let has_queries = parts.iter().any(|part| !part.queries.is_empty());
         let is_plain = |part: &ShardPart| !part.has_compares() && !table_of(&part.table).has_unique_index;
         let is_allowed = match self.shared_shards {
             // Queries of several shards wait for Python's admission.
@@ -76,12 +76,6 @@ impl<'a> CommitRequest<'a> {
                 self.ticket == 0 && !has_queries && parts.len() <= max as usize && parts.iter().all(is_plain)
             }
         };
-        is_allowed && parts.len() <= TXN_SHARDS_MAX && queries.all(|query| is_valid(query.view()))
+        is_allowed && parts.len() <= TXN_SHARDS_MAX
     }
-}
-
-fn has_valid_rows(query: IndexRead<'_>) -> bool {
-    query.tag().len() + b"{}".len() <= KEY_BYTES_MAX
-        && query.keys().count() == query.versions().count()
-        && query.keys().all(|key| key.len() <= KEY_BYTES_MAX)
 }

@@ -61,6 +61,7 @@ pub mod router;
 pub mod routes;
 pub mod scan_call;
 pub mod scan_request;
+pub mod step_checks;
 pub mod ticket;
 pub mod txn_checks;
 pub mod untimed_ids;

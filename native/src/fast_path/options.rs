@@ -15,6 +15,11 @@ pub struct ReadOptions {
     shard_count: u64,
 }
 
+/// After a split or a merge, the revision that a session has seen may be that of another shard. 0: an unknown count.
+pub fn keeps_session(session_shards: u64, shard_count: u64) -> bool {
+    session_shards == 0 || session_shards == shard_count
+}
+
 impl ReadOptions {
     pub fn read(message: &[u8], is_scan: bool) -> Checked<ReadOptions> {
         let numbers = [
@@ -43,7 +48,7 @@ impl ReadOptions {
     /// The options for a key in a table with this many shards. If the number has changed, the revision of the session
     /// may be that of another shard, so the read becomes a STRONG one.
     pub fn for_shards(self, shard_count: u64) -> ReadOptions {
-        if self.shard_count == 0 || self.shard_count == shard_count {
+        if keeps_session(self.shard_count, shard_count) {
             return self;
         }
         ReadOptions::default()

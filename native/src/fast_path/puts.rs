@@ -5,8 +5,8 @@ use super::lane::{fits_indexes, Lane};
 use super::options::WriteOptions;
 use super::put_txns::PutTxn;
 use super::request::check_key;
+use super::step_checks::{plain_part, read_finish};
 use super::txn_checks::{check_txn, simple_part, CheckedTxn};
-use crate::kv::commit_messages::{read_finish, Decide, Part};
 use crate::kv::entry::{Write, FORMAT};
 use crate::kv::ids::attempt_ms;
 use crate::kv::index::CurrentEncoder;
@@ -125,17 +125,15 @@ impl<'a> Put<'a> {
             let knows_steps = txn.version <= lane.txn_version_max;
             knows_steps && txn.is_simple() && txn.keys.iter().all(is_free)
         };
-        let part_fits = |part: Part<'_>| {
-            let is_for_lane = lane.takes_parts && part.group == lane.group;
-            is_for_lane && simple_part(part.txn, lane.value_bytes_max).is_some_and(txn_fits)
+        let part_fits = |(group, txn)| {
+            let is_for_lane = lane.takes_parts && group == lane.group;
+            is_for_lane && simple_part(txn, lane.value_bytes_max).is_some_and(txn_fits)
         };
         match self.kind {
             kind::TXN => check_txn(self.value, lane.value_bytes_max).is_ok_and(txn_fits),
-            kind::PREPARE => Part::of_prepare(self.value).is_some_and(part_fits),
-            kind::DECIDE => Decide::read(self.value)
-                .is_some_and(|decide| decide.queries.is_empty() && part_fits(decide.part)),
-            kind::DECIDE_QUERIED => Decide::read(self.value)
-                .is_some_and(|decide| !decide.queries.is_empty() && part_fits(decide.part)),
+            kind::PREPARE | kind::DECIDE | kind::DECIDE_QUERIED => {
+                plain_part(self.kind, self.value).is_some_and(part_fits)
+            }
             kind::FINISH => lane.takes_parts && read_finish(self.value).is_some(),
             kind => self.options.check(kind == kind::DELETE, self.value.len(), lane.value_bytes_max).is_ok(),
         }

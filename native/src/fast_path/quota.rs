@@ -4,6 +4,7 @@
 //! back. Watches get the keys that requests leave: both are charged to a second bucket, for which only watches wait.
 
 use crate::locks::lock;
+use crate::proto::Fields;
 use std::sync::{Arc, Mutex};
 
 /// A credential may use this much of a limit at once.
@@ -13,6 +14,12 @@ const KEYS: usize = 2;
 
 /// An amount of each of `UNITS`.
 pub type Usage = [u64; 3];
+
+/// What a request counts. `bytes`: of its key and value. `txn`: its transaction, if it has one, with so many `queries`.
+pub fn usage_of(only_reads: bool, bytes: usize, txn: Option<&[u8]>, queries: usize) -> Usage {
+    let keys = txn.map_or(1, |txn| Fields(txn).count() + queries);
+    [1, if only_reads { 0 } else { bytes as u64 }, keys as u64]
+}
 
 /// Times are those of Python's monotonic clock.
 #[derive(Debug, Clone, Copy, Default)]

@@ -16,7 +16,7 @@ pub use super::links::Frame;
 use super::links::{Link, Links};
 use super::overdue::Overdue;
 use super::permissions::Permissions;
-use super::quota::{Meter, Usage};
+use super::quota::{usage_of, Meter, Usage};
 use super::rates::Rates;
 use super::reply::Reply;
 pub use super::request::DEFAULT_TABLE;
@@ -30,10 +30,15 @@ use commits::Home;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-/// The router gives up before the deadline of the client, so that the client gets the reason instead of its
-/// own timeout: at least a twentieth of the remaining time earlier, or this much if that is less.
-const EARLY_US_MAX: u64 = 20_000;
-const EARLY_PARTS: u64 = 20;
+/// A gateway gives up this long before the deadline of a client, which then gets the reason instead of its own timeout.
+pub fn early_us(left_us: u64) -> u64 {
+    (left_us / 20).min(20_000)
+}
+
+/// An attempt has about 1 s more for each MiB. An early retry of a large value would only congest a slow link.
+pub fn transfer_ms(bytes: usize) -> u64 {
+    (bytes as u64 >> 16) * 64
+}
 
 #[derive(Debug, Clone)]
 pub struct Bounds {
@@ -175,7 +180,7 @@ impl<T> Router<T> {
                 delivery: None,
             });
         }
-        let transfer_us = (bytes as u64 >> 16) * 64_000; // about 1 s for each MiB
+        let transfer_us = transfer_ms(bytes) * 1_000;
         let is_retryable = requests.first()?.is_retryable();
         let attempt_us = if is_retryable { self.bounds.attempt_us + transfer_us } else { u64::MAX };
         if !are_admitted(&mut self.rates, &charges, &requests, now_us) {
@@ -215,9 +220,7 @@ impl<T> Router<T> {
             || (self.bytes > 0 && self.bytes + bytes > self.bounds.bytes_max);
         let allowed_us = match arrival.remaining_us {
             None => self.bounds.default_us,
-            Some(left_us) => {
-                (left_us - (left_us / EARLY_PARTS).min(EARLY_US_MAX)).min(self.bounds.longest_us)
-            }
+            Some(left_us) => (left_us - early_us(left_us)).min(self.bounds.longest_us),
         };
         (!is_full && allowed_us >= 1_000).then_some(allowed_us)
     }
@@ -470,9 +473,11 @@ struct Charges(Vec<(Meter, Vec<Usage>)>);
 impl Charges {
     fn add(&mut self, meter: Option<Meter>, request: &Request<'_>) {
         let Some(meter) = meter else { return };
+        let txn = matches!(request.kind, Kind::Txn | Kind::ReadTxn).then_some(request.value);
+        let usage = usage_of(request.kind.rules().only_reads, request.bytes(), txn, 0);
         match self.0.iter_mut().find(|(known, _)| known.has_same_quota(&meter)) {
-            Some((_, usages)) => usages.push(usage_of(request)),
-            None => self.0.push((meter, vec![usage_of(request)])),
+            Some((_, usages)) => usages.push(usage),
+            None => self.0.push((meter, vec![usage])),
         }
     }
 }
@@ -491,14 +496,6 @@ fn are_admitted(rates: &mut Rates, charges: &Charges, asked: &[Request<'_>], now
         charges.0.iter().for_each(|(meter, usages)| meter.charge(usages.iter().copied(), now_us));
     }
     is_within_rates
-}
-
-/// `Permissions.spend` in `permissions.py` defines it.
-fn usage_of(request: &Request<'_>) -> Usage {
-    let written = if request.kind.rules().only_reads { 0 } else { request.bytes() };
-    let keys =
-        if matches!(request.kind, Kind::Txn | Kind::ReadTxn) { Fields(request.value).count() } else { 1 };
-    [1, written as u64, keys as u64]
 }
 
 fn number_of(reply: &[u8]) -> u64 {

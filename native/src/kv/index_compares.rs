@@ -1,22 +1,9 @@
-//! The index compares of a prepare or a decide, as a gateway makes them. `index_compares.py` checks them.
+//! The digest by which a transaction checks that the rows of a range or a query are still as it read them.
 
 use super::entry::blake2b;
-use crate::limits::{DIGEST_BYTES, POSITION_BYTES_MAX};
-use crate::messages::IndexCompare;
+use crate::limits::DIGEST_BYTES;
 
-/// For one transaction. Both are well below the limits that Python enforces.
-pub const QUERIES_MAX: usize = 64;
-pub const ENTRIES_MAX: usize = 1_000;
-
-/// Whether `check_index_compares` accepts the query.
-pub fn is_valid(query: IndexCompare<'_>) -> bool {
-    let start = query.start();
-    let end = query.end();
-    let is_ordered = end.is_empty() || start <= end;
-    is_ordered && start.len().max(end.len()) <= POSITION_BYTES_MAX && query.digest().len() == DIGEST_BYTES
-}
-
-/// `digest_of_rows`, for keys and versions in any order.
+/// For keys and versions in any order. The SDK has no native code, so `row_digest.py` computes it too.
 pub fn digest_of_rows(mut rows: Vec<(&[u8], u64)>) -> [u8; DIGEST_BYTES] {
     rows.sort_unstable();
     let mut encoded = Vec::new();

@@ -2,8 +2,7 @@
 //!
 //! - Log entries: `apply` is the applier. `entry` has the format of entries, `stored` those of rows, and `ids` the times
 //!   in request ids. `effects` computes what an entry may change.
-//! - Requests that are proposed without Python: `txn` encodes transactions, and `commit_messages` reads the steps of a
-//!   two-phase commit.
+//! - Requests that are proposed without Python: `txn` encodes transactions.
 //! - Scans: `scan` makes the messages of clients, and `armada` those of Armada's clients. `block_counts` remembers
 //!   the numbers of keys in ranges.
 //! - Secondary indexes: `index` computes the positions of rows and their totals, and `index_compares` the digest of a
@@ -14,7 +13,6 @@ pub mod apply;
 pub mod armada;
 pub mod block_counts;
 pub mod changes;
-pub mod commit_messages;
 pub mod effects;
 pub mod entry;
 pub mod ids;

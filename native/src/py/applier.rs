@@ -2,6 +2,7 @@
 
 use crate::kv::apply::ledger::Ledger;
 use crate::kv::apply::request_ids::RequestId;
+use crate::kv::apply::txn::Txn;
 use crate::kv::apply::{
     Answer, Footprint, Host, KeyRange, Outcome, Own, Queried, Result, Run, Scan, Shard, Stop,
 };
@@ -16,6 +17,7 @@ use pyo3::IntoPyObjectExt;
 /// Key, request id, and fingerprint.
 type Request = (PyBackedBytes, PyBackedBytes, PyBackedBytes);
 type OutcomeFields = (u8, u64, Vec<u8>, bool);
+type FootprintFields<'a> = (Vec<&'a [u8]>, Vec<&'a [u8]>, Vec<KeyRange<'a>>, Vec<KeyRange<'a>>);
 
 /// Requests whose records are read in one call.
 const IDS_AT_ONCE: usize = 256;
@@ -40,6 +42,11 @@ struct PythonHost<'py>(Bound<'py, PyAny>);
 
 fn pair((key, row): (PyBackedBytes, PyBackedBytes)) -> (Bytes, Bytes) {
     (Bytes::from_owner(key), Bytes::from_owner(row))
+}
+
+fn lists_of<'a>(wanted: &Footprint<'a>) -> FootprintFields<'a> {
+    let [reads, writes] = [&wanted.reads, &wanted.writes].map(|keys| keys.iter().copied().collect());
+    (reads, writes, wanted.scans.clone(), wanted.clears.clone())
 }
 
 impl Host for PythonHost<'_> {
@@ -75,10 +82,7 @@ impl Host for PythonHost<'_> {
     }
 
     fn is_blocked(&self, wanted: &Footprint<'_>, now_ms: u64) -> Result<bool> {
-        let reads: Vec<_> = wanted.reads.iter().copied().collect();
-        let writes: Vec<_> = wanted.writes.iter().copied().collect();
-        let footprint = (reads, writes, wanted.scans.clone(), wanted.clears.clone());
-        Ok(self.0.call_method1("is_blocked", (footprint, now_ms))?.is_truthy()?)
+        Ok(self.0.call_method1("is_blocked", (lists_of(wanted), now_ms))?.is_truthy()?)
     }
 
     fn check_queries(&self, queries: &[&[u8]], now_ms: u64) -> Result<Queried> {
@@ -184,6 +188,19 @@ impl Applier {
     #[new]
     fn new(state: Shard) -> Self {
         Applier(state)
+    }
+
+    fn own(&self, keys: Vec<PyBackedBytes>) -> Vec<bool> {
+        keys.iter().map(|key| self.0.owns(key)).collect()
+    }
+
+    fn admits(&self, epoch: u64, key: &[u8]) -> bool {
+        self.0.admits(epoch, key)
+    }
+
+    #[staticmethod]
+    fn footprint(txn: &[u8]) -> PyResult<FootprintFields<'_>> {
+        Ok(lists_of(&Footprint::of(&Txn::read(txn)?)))
     }
 
     fn apply(

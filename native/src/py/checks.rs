@@ -14,6 +14,8 @@ use crate::kv::entry::Write;
 use crate::kv::txn::default_ttl::resolve_within;
 use crate::kv::txn::txn_entry;
 use crate::schema::part_request;
+use crate::fast_path::{options, quota, router, step_checks};
+use crate::messages::IndexRead;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -74,6 +76,47 @@ impl RequestRules {
     #[staticmethod]
     fn is_simple_txn(txn: &[u8]) -> bool {
         txn_checks::check_txn(txn, usize::MAX).is_ok_and(|txn| txn.is_simple())
+    }
+
+    #[staticmethod]
+    fn check_step(kind: u64, message: &[u8]) -> PyResult<()> {
+        Ok(step_checks::check_step(kind, message)?)
+    }
+
+    #[staticmethod]
+    fn check_compares(kind: u64, message: &[u8]) -> PyResult<()> {
+        Ok(step_checks::check_compares(kind, message)?)
+    }
+
+    #[staticmethod]
+    fn check_reads(queries: Vec<Bound<'_, PyBytes>>) -> PyResult<()> {
+        let queries: Vec<_> = queries.iter().map(|query| IndexRead(query.as_bytes())).collect();
+        Ok(step_checks::check_reads(&queries)?)
+    }
+
+    #[staticmethod]
+    fn attempt_ms(request_id: &[u8]) -> Option<u64> {
+        crate::kv::ids::attempt_ms(request_id)
+    }
+
+    #[staticmethod]
+    fn usage(only_reads: bool, size: usize, txn: Option<&[u8]>, queries: usize) -> quota::Usage {
+        quota::usage_of(only_reads, size, txn, queries)
+    }
+
+    #[staticmethod]
+    fn transfer_ms(size: usize) -> u64 {
+        router::transfer_ms(size)
+    }
+
+    #[staticmethod]
+    fn early_us(left_us: u64) -> u64 {
+        router::early_us(left_us)
+    }
+
+    #[staticmethod]
+    fn keeps_session(session_shards: u64, shard_count: u64) -> bool {
+        options::keeps_session(session_shards, shard_count)
     }
 
     #[staticmethod]

@@ -25,7 +25,6 @@ mod polled;
 mod proposals;
 mod quota;
 mod read_lane;
-mod rounds;
 mod router;
 mod row_streams;
 mod rpc;
@@ -128,7 +127,6 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(hash::key_hashes, module)?)?;
     module.add_function(wrap_pyfunction!(snappy::snappy_pack, module)?)?;
     module.add_function(wrap_pyfunction!(snappy::snappy_unpack, module)?)?;
-    module.add_function(wrap_pyfunction!(rounds::pack_round, module)?)?;
     module.add_function(wrap_pyfunction!(scan::read_rows, module)?)?;
     module.add_function(wrap_pyfunction!(scan::armada_rows, module)?)?;
     module.add_function(wrap_pyfunction!(changes::encode_changes, module)?)?;

@@ -11,13 +11,13 @@ pub struct ReadLane<'py> {
     lane: Bound<'py, PyAny>,
     /// The same object as `lane`.
     pub view: ShardView<'py>,
-    pub replica: Bound<'py, PyAny>,
+    replica: Bound<'py, PyAny>,
     pub group: u64,
     pub epoch: u64,
     pub applied: u64,
     pub revision: u64,
     pub group_ms: u64,
-    pub checks_locks: bool,
+    checks_locks: bool,
 }
 
 impl<'py> ReadLane<'py> {
@@ -67,11 +67,6 @@ impl<'py> ReadLane<'py> {
             return Ok(false);
         }
         self.lane.call_method1(intern!(py, "blocks_gets"), (row_keys,))?.is_truthy()
-    }
-
-    pub fn may_have_expired_rows(&self, demand: Demand) -> PyResult<bool> {
-        let name = intern!(self.view.py(), "may_have_expired_rows");
-        self.lane.call_method1(name, (demand.is_strong(),))?.is_truthy()
     }
 
     pub fn count_reads(&self, reads: usize) -> PyResult<()> {

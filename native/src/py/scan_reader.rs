@@ -10,7 +10,6 @@
 //!   so a chunk that stops after either copy has the row.
 
 mod counting;
-pub mod first_step;
 mod source;
 
 use self::source::Source;

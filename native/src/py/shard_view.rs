@@ -7,7 +7,7 @@ use super::row_streams::Bytes;
 use pyo3::exceptions::PyValueError;
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{IntoPyDict, PyDict, PyIterator, PyList, PyString};
+use pyo3::types::{IntoPyDict, PyIterator, PyList};
 
 /// One state of a shard, which is never sealed.
 #[derive(Clone, FromPyObject, IntoPyObjectRef)]
@@ -61,16 +61,6 @@ impl<'py> ShardView<'py> {
         self.0.call_method0(intern!(self.py(), "block_counts"))?.extract()
     }
 
-    /// `None`: the index is not built.
-    pub fn index(&self, index_id: u64) -> PyResult<Option<OpenIndex>> {
-        let py = self.py();
-        let opened = self.0.getattr(intern!(py, "indexes"))?.cast_into::<PyDict>()?;
-        match opened.get_item(index_id)? {
-            Some(index) => index.extract(),
-            None => self.0.call_method1(intern!(py, "index"), (index_id,))?.extract(),
-        }
-    }
-
     pub fn get(&self, row_key: &[u8]) -> PyResult<Option<Bytes<'py>>> {
         Ok(self.rows()?.call_method1(intern!(self.py(), "get"), (row_key,))?.extract()?)
     }
@@ -81,32 +71,17 @@ impl<'py> ShardView<'py> {
 
     /// The rows of a live view in a range.
     pub fn stream(&self, low: &[u8], high: &[u8], reverse: bool) -> PyResult<Bound<'py, PyIterator>> {
-        self.open_stream(intern!(self.py(), "stream"), low, high, reverse)
-    }
-
-    /// Like `stream`, for many keys without their values.
-    pub fn stream_keys(&self, low: &[u8], high: &[u8], reverse: bool) -> PyResult<Bound<'py, PyIterator>> {
-        self.open_stream(intern!(self.py(), "stream_keys"), low, high, reverse)
-    }
-
-    fn rows(&self) -> PyResult<Bound<'py, PyAny>> {
-        self.0.getattr(intern!(self.py(), "rows"))
-    }
-
-    fn open_stream(
-        &self,
-        method: &Bound<'py, PyString>,
-        low: &[u8],
-        high: &[u8],
-        reverse: bool,
-    ) -> PyResult<Bound<'py, PyIterator>> {
         let py = self.py();
         let rows = self.0.getattr(intern!(py, "live_rows"))?;
         if rows.is_none() {
             return Err(PyValueError::new_err("the view is frozen, so the reader cannot open its streams"));
         }
         let options = [(intern!(py, "reverse"), reverse)].into_py_dict(py)?;
-        rows.call_method(method, (low, high), Some(&options))?.try_iter()
+        rows.call_method(intern!(py, "stream"), (low, high), Some(&options))?.try_iter()
+    }
+
+    fn rows(&self) -> PyResult<Bound<'py, PyAny>> {
+        self.0.getattr(intern!(self.py(), "rows"))
     }
 }
 
@@ -125,12 +100,5 @@ impl ShardState<'_> {
 
     pub fn has_tags(&self) -> PyResult<bool> {
         self.0.getattr(intern!(self.0.py(), "has_tags"))?.extract()
-    }
-
-    /// Whether both have one table and shard count.
-    pub fn is_like(&self, other: &Self) -> PyResult<bool> {
-        let table = intern!(self.0.py(), "table");
-        Ok(self.0.getattr(table)?.eq(other.0.getattr(table)?)?
-            && self.shard_count()? == other.shard_count()?)
     }
 }

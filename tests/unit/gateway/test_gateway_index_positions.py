@@ -3,12 +3,12 @@
 import pytest
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.indexes.queries import QueryRanges
-from flotta_cluster.requests.query_checks import check_index_reads
 from flotta_gateway.core.index_positions import add_heads, extract
 from flotta_proto.flotta.indexes_pb2 import ExtractRequest
 from flotta_proto.flotta.kv_pb2 import ScanResponse
 from flotta_proto.flotta.txn_pb2 import IndexRead
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
+from flotta_runtime.checks.requests import check_index_reads
 from flotta_storage.core.index_catalog import POSITION_AT, IndexSpec
 from flotta_storage.core.keys import data_key
 from flotta_storage.core.rows import encode_row

@@ -17,7 +17,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from flotta_native import pack_round
 from flotta_proto.flotta.database_pb2 import Round
 from flotta_replica.api import Row, View
 from flotta_replica.errors import error_text, failure_text
@@ -157,8 +156,6 @@ class RoundState:
         head = round_head(self.now_ms)
         row = layer.get(HISTORY_EXTENT)
         kept = row is not None and HistoryExtent.decode(row).until_ms > self.now_ms
-        if not layer.cleared:  # the usual case
-            return pack_round(head, self.after, self.name, layer.written(), kept)
         puts, deletes = layer.writes()
         made = Round(
             after=self.after,

@@ -42,6 +42,17 @@ SENTENCES: Final = {
     "StepInPart": "{field} must be a put, a bounded_add or a delete of one key, without `previous`, " + _ACROSS_SHARDS,
     "MergedShards": "{field} must name fewer than {limit} other shards, each with an epoch",
     "MergedScan": "a scan of several shards needs scan.bytes_max, and takes no session_revision",
+    "MalformedAttempt": "{field} needs an id of {limit} bytes, and a fence of at most 63 bits",
+    "QueriesOfKind": "a PREPARE_QUERIED or DECIDE_QUERIED must have queries, and no other kind may",
+    "WriteWithoutId": "a transaction that writes needs a request id",
+    "UntimedId": "{field} must have the form flotta:<milliseconds>:<anything>",
+    "TooManyQueries": "the transaction has {size} queries; the limit is {limit}",
+    "TooManyQueriedRows": "{field} have {size} rows; the limit is {limit}",
+    "TooLongInQuery": "{field} in queries is {size} bytes long; the limit is {limit}",
+    "ReversedQuery": "a start in {field} comes after its end",
+    "LongBounds": "the starts and ends in {field} have {size} bytes; the limit is {limit}",
+    "QueryVersions": "{field} must have one version for each key",
+    "QueryDigest": "a digest in {field} must have {limit} bytes",
     "NeedsKeysOnly": "{field} needs scan.keys_only",
     "TooManyHeads": "{field} needs scan.index_id, and the limit is {limit} heads",
     "InvalidHeads": "{field} must ascend, each with the same number of key parts in at most {limit} bytes",
@@ -100,5 +111,7 @@ class BrokenRule(NamedTuple):
     def _info(self) -> ErrorInfo:
         if self.rule == "SumTooLarge":  # a smaller number would not help
             return ErrorInfo(ErrorReason.VALUE_TOO_LARGE, self.field)
+        if self.rule == "TooLongInQuery":
+            return ErrorInfo(ErrorReason.TOO_LONG, "queries", self.size, self.limit)
         reason = _REASONS.get(self.rule)
         return NO_INFO if reason is None else ErrorInfo(reason, self.field, self.size, self.limit)

@@ -6,6 +6,7 @@ does not know from its message, because the native code reads only what protobuf
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
@@ -14,7 +15,7 @@ from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_native import Refused, RequestRules
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.flotta.storage_pb2 import READ_TXN, TXN, Operation, OperationFrame, OperationKind
-from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_proto.flotta.txn_pb2 import IndexRead, Txn
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, RequestContext
 from google.protobuf.message import Message
 
@@ -81,6 +82,14 @@ def check_part(txn: Txn, limits: RequestLimits, *, has_queries: bool = False) ->
     """Like `check_txn`, for one table's or one shard's part of a transaction across shards."""
     serialised = _nested_bytes(txn)
     return _EMPTY_PART if has_queries and not serialised else _check_txn(serialised, limits, is_part=True)
+
+
+def check_index_reads(queries: Sequence[IndexRead]) -> None:
+    """Check a transaction's queries, of all tables together."""
+    try:
+        RequestRules.check_reads([known_bytes(query) for query in queries])
+    except Refused as refused:
+        raise _client_error(refused) from None
 
 
 def check_label(kind: int, txn: CheckedTxn) -> None:

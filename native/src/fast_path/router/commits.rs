@@ -9,6 +9,7 @@ use crate::fast_path::commit_request::CommitRequest;
 use crate::fast_path::context::Caller;
 use crate::fast_path::delivery::Delivery;
 use crate::fast_path::job::{self, CallAttempts, Job, Owner, Part, Work};
+use crate::fast_path::quota::usage_of;
 use crate::fast_path::request::{Kind, Request};
 use crate::fast_path::routes::Route;
 use crate::kv::ids::attempt_ms;
@@ -17,7 +18,6 @@ use crate::messages::{
     AttemptBuilder, CrossShardResponseBuilder, CrossShardResponseTableBuf, CrossShardResponseTableBuilder,
     ReplyBuilder, StatusBuilder,
 };
-use crate::proto::Fields;
 use crate::schema::code;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -69,8 +69,8 @@ impl<T> Router<T> {
             }
             if let Some(meter) = self.permissions.find(arrival.authorization, name, Kind::Txn, now_us)?.meter
             {
-                let items = Fields(asked.txn()).count() + asked.queries().count();
-                charges.push((meter, [1, asked.txn().len() as u64, items as u64]));
+                let usage = usage_of(false, asked.txn().len(), Some(asked.txn()), asked.queries().count());
+                charges.push((meter, usage));
             }
             layouts.push((name, table.writable_id.as_ref()?.as_bytes()));
         }

@@ -40,7 +40,7 @@ impl<'a> Footprint<'a> {
     }
 
     /// Of both branches, because the compares cannot be decided while their keys are locked.
-    pub(super) fn of(txn: &Txn<'a>) -> Self {
+    pub fn of(txn: &Txn<'a>) -> Self {
         let mut wanted = Footprint::default();
         for item in txn.items() {
             match (item.range(), item.is_read()) {

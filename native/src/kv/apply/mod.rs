@@ -94,14 +94,14 @@ pub struct Shard {
 }
 
 impl Shard {
-    fn owns(&self, key: &[u8]) -> bool {
+    pub fn owns(&self, key: &[u8]) -> bool {
         let is_whole = self.shard_count == 1;
         !self.sealed
             && (is_whole || shard_index(key, self.has_tags, self.shard_count) == Some(self.shard_index))
     }
 
     /// Whether an entry that was routed by `epoch` may use the key. 0: the sender knew no epoch.
-    fn admits(&self, epoch: u64, key: &[u8]) -> bool {
+    pub fn admits(&self, epoch: u64, key: &[u8]) -> bool {
         match epoch {
             0 => self.owns(key),
             _ => epoch == self.epoch && !self.sealed,

@@ -6,7 +6,6 @@ use crate::fast_path::get_run::{GetRun, Part, Scan};
 use crate::fast_path::node_scan;
 use crate::py::node_scan::NodeScan;
 use crate::py::read_lane::ReadLane;
-use crate::py::scan_reader::first_step::{NewReader, Progress, StepLimits};
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
@@ -23,11 +22,12 @@ pub struct Counts {
 /// `ArrivalLimits` of `scans/scan_requests.py`.
 #[derive(FromPyObject)]
 struct ArrivalLimits {
-    step: StepLimits,
     steps_max: f64,
-    step_cost_min: f64,
     time_ms: u64,
 }
+
+/// Its cost in steps, the frame of the reply if the scan has ended, and whether it continues in the node's queue.
+type FirstStep<'py> = (f64, Option<Bound<'py, PyBytes>>, bool);
 
 /// The work of the scans that have begun in one wake-up.
 #[derive(Default)]
@@ -40,15 +40,6 @@ pub struct FrameReads<'a, 'py> {
     pub run: &'a GetRun<'a>,
     pub outlet: &'a mut Outlet<'py>,
     pub counts: Counts,
-}
-
-/// A scan whose shards meet its demand.
-struct OpenScan<'a, 'py> {
-    scan: &'a Scan<'a>,
-    request: Bound<'py, NodeScan>,
-    lanes: Vec<ReadLane<'py>>,
-    /// The `Chunk` that is to be closed, once there is one.
-    chunk: Option<Bound<'py, PyAny>>,
 }
 
 impl<'py> FrameReads<'_, 'py> {
@@ -165,7 +156,7 @@ impl<'py> FrameReads<'_, 'py> {
                 budget.steps = limits.steps_max;
             }
             let is_taken = match request.filter(|_| budget.steps < limits.steps_max) {
-                Some(request) => self.begin_scan(scan, request, &limits, budget)?,
+                Some(request) => self.begin_scan(scan, request, budget)?,
                 None => false,
             };
             if !is_taken {
@@ -184,7 +175,6 @@ impl<'py> FrameReads<'_, 'py> {
         &mut self,
         scan: &Scan,
         request: node_scan::NodeScan,
-        limits: &ArrivalLimits,
         budget: &mut ScanBudget,
     ) -> PyResult<bool> {
         let py = self.owner.py();
@@ -193,81 +183,23 @@ impl<'py> FrameReads<'_, 'py> {
             let Some(lane) = self.open(shard_id, *epoch, scan.demand)? else { return Ok(false) };
             lanes.push(lane);
         }
-        let mut open = OpenScan { scan, request: Bound::new(py, NodeScan(request))?, lanes, chunk: None };
-        let stepped = self.first_step(&mut open, limits, budget);
-        if let Some(chunk) = &open.chunk {
-            chunk.call_method0(intern!(py, "close"))?;
-        }
-        let Some(is_taken) = self.unless_refused(stepped)? else {
-            budget.steps += 1.0;
-            return Ok(false);
-        };
-        if is_taken {
-            open.lanes.iter().try_for_each(|lane| lane.count_reads(1))?;
-        }
-        Ok(is_taken)
-    }
-
-    /// False: the scan is left.
-    fn first_step(
-        &mut self,
-        open: &mut OpenScan<'_, 'py>,
-        limits: &ArrivalLimits,
-        budget: &mut ScanBudget,
-    ) -> PyResult<bool> {
-        let py = self.owner.py();
         let scanner = self.owner.getattr(intern!(py, "scanner"))?;
-        let new = match NewReader::of_lanes(&open.request, &open.lanes, open.scan.demand, limits.step)? {
-            Some(new) => new,
-            None => NewReader::of_chunk(&open.open_chunk(&scanner, None)?)?,
-        };
-        let mut divisor = 1;
-        if open.request.get().0.rows_max >= limits.step.rows {
-            divisor = scanner.call_method0(intern!(py, "first_step_divisor"))?.extract()?;
-        }
-        budget.steps += new.step(limits.step, divisor)?.max(limits.step_cost_min);
-        match new.progress() {
-            Progress::Overdue => return Ok(false),
-            Progress::Ended if open.is_blocked()? => return Ok(false),
-            Progress::Ended => {
-                self.outlet.send_scan(new.reply_frame()?)?;
+        let views: Vec<_> = lanes.iter().map(|lane| &lane.view).collect();
+        let connection = &self.outlet.connection;
+        let arguments = (NodeScan(request), views, scan.demand.guarantee, scan.operation, connection);
+        let stepped = self.unless_refused(scanner.call_method1(intern!(py, "begin_at_once"), arguments))?;
+        let (cost, reply, is_queued) =
+            stepped.map_or(Ok((1.0, None, false)), |step| step.extract::<FirstStep>())?;
+        budget.steps += cost;
+        match reply {
+            Some(frame) => {
+                self.outlet.send_scan(frame)?;
                 self.counts.ok += 1;
             }
-            Progress::Unfinished => {
-                let chunk = open.open_chunk(&scanner, Some(&new))?;
-                let arguments = (open.scan.operation, chunk, &self.outlet.connection);
-                if !scanner.call_method1(intern!(py, "adopt"), arguments)?.is_truthy()? {
-                    return Ok(false);
-                }
-                open.chunk = None;
-                self.counts.queued += 1;
-            }
+            None if is_queued => self.counts.queued += 1,
+            None => return Ok(false),
         }
+        lanes.iter().try_for_each(|lane| lane.count_reads(1))?;
         Ok(true)
-    }
-}
-
-impl<'py> OpenScan<'_, 'py> {
-    /// The scan's `Chunk`. If that is new, it continues with `begun`, or has a reader of its own.
-    fn open_chunk(
-        &mut self,
-        scanner: &Bound<'py, PyAny>,
-        begun: Option<&NewReader<'py>>,
-    ) -> PyResult<Bound<'py, PyAny>> {
-        if let Some(chunk) = &self.chunk {
-            return Ok(chunk.clone());
-        }
-        let replicas: Vec<_> = self.lanes.iter().map(|lane| &lane.replica).collect();
-        let arguments = (&self.request, replicas, self.scan.demand.guarantee, begun.map(|new| &new.reader));
-        let chunk = scanner.call_method1(intern!(scanner.py(), "open_at_once"), arguments)?;
-        Ok(self.chunk.insert(chunk).clone())
-    }
-
-    /// Whether the ended chunk covers a lock.
-    fn is_blocked(&self) -> PyResult<bool> {
-        match self.chunk.as_ref().filter(|_| self.lanes.iter().any(|lane| lane.checks_locks)) {
-            Some(chunk) => Ok(!chunk.call_method0(intern!(chunk.py(), "blocker"))?.is_none()),
-            None => Ok(false),
-        }
     }
 }

@@ -11,16 +11,16 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-# The answer leaves a little before the deadline of the client, which would otherwise only see DEADLINE_EXCEEDED.
-_EARLY_MS_MAX = 20.0
-_EARLY_SHARE = 0.05
+from flotta_native import RequestRules
+
+_LEFT_MS_MAX = 1 << 40  # a client's deadline may be too far away for 64 bits
 
 Item = TypeVar("Item")
 
 
 def early_ms(remaining_ms: float) -> float:
     """How much earlier an answer has to be ready for a caller that waits `remaining_ms`."""
-    return min(_EARLY_MS_MAX, remaining_ms * _EARLY_SHARE)
+    return RequestRules.early_us(int(min(max(remaining_ms, 0), _LEFT_MS_MAX) * 1_000)) / 1_000
 
 
 @dataclass(frozen=True, slots=True)

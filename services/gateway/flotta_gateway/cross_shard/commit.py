@@ -34,6 +34,7 @@ from flotta_cluster.permissions import Right
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.retry import Failure, Fate, failure_of_error
 from flotta_cluster.shard_map import ShardMap, TableRoutes
+from flotta_native import RequestRules
 from flotta_proto.flotta import cross_shard_pb2 as pb
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
 from flotta_proto.flotta.storage_pb2 import (
@@ -60,7 +61,6 @@ from flotta_gateway.cross_shard.parts import (
     check_request,
     check_table,
     divide,
-    item_count,
     needs_no_locks,
     writes_to,
 )
@@ -387,10 +387,11 @@ class _Commit:
     def _count(self, table_ids: Sequence[str]) -> None:
         """Count all tables against the caller's limits at once. If the steps were counted, the prepares of a large
         transaction would always have its decide refused."""
-        amounts = [
-            Usage(table_id, 1, table.txn.ByteSize() if table.txn.success else 0, item_count(table))
-            for table_id, table in zip(table_ids, self._request.tables, strict=True)
-        ]
+        amounts = []
+        for table_id, table in zip(table_ids, self._request.tables, strict=True):
+            txn = table.txn.SerializeToString()
+            usage = RequestRules.usage(not table.txn.success, len(txn), txn, len(table.queries))
+            amounts.append(Usage(table_id, *usage))
         self._permissions.spend_together(amounts, self._routing.clock.monotonic_ms())
 
     def _response(self, verdict: Verdict, parts: Sequence[ShardPart]) -> CrossShardResponse:

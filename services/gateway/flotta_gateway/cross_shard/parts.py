@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
@@ -11,7 +10,6 @@ from typing import Final
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, hashed_parts, is_within_one_tag
-from flotta_cluster.requests.query_checks import check_index_reads
 from flotta_cluster.requests.request_checks import RequestLimits, check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_cluster.requests.row_digest import digest_of_rows
@@ -24,18 +22,16 @@ from flotta_cluster.requests.txn_checks import (
 )
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
 from flotta_cluster.tables.table_names import table_name_fault
-from flotta_native import FastPathRouter, key_hashes
+from flotta_native import FastPathRouter, RequestRules, key_hashes
 from flotta_proto.flotta.cross_shard_pb2 import IndexCompare
 from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, Txn
-from flotta_runtime.checks.requests import check_context, check_part
+from flotta_runtime.checks.requests import check_context, check_index_reads, check_part
 
 from flotta_gateway.core.shared_commits import check_shared
 
 TXN_SHARDS_MAX: Final = 64
 BYTES_MAX: Final = 4 << 20
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 256
-# A shard refuses such an id once it may have forgotten it, so a very late decide cannot commit a second time.
-_TIMED_ID: Final = re.compile(r"flotta:[0-9]{1,16}:")
 
 
 class NoRoute(Exception):
@@ -64,7 +60,8 @@ def check_request(request: CrossShardRequest, limits: RequestLimits) -> None:
     PayloadTooLarge."""
     request.DiscardUnknownFields()
     check_context(request.ctx)
-    if request.ctx.request_id and not _TIMED_ID.match(request.ctx.request_id):
+    # A shard refuses a timed id once it may have forgotten it, so a very late decide cannot commit a second time.
+    if request.ctx.request_id and RequestRules.attempt_ms(request.ctx.request_id.encode()) is None:
         raise InvalidArgument("ctx.request_id must have the form flotta:<milliseconds>:<anything>")
     if not 0 < len(request.tables) <= TXN_SHARDS_MAX:
         raise InvalidArgument(f"tables has {len(request.tables)} entries; it must have 1 to {TXN_SHARDS_MAX}")

@@ -29,7 +29,7 @@ from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route
-from flotta_native import FastPathRouter, key_hashes
+from flotta_native import FastPathRouter, RequestRules, key_hashes
 from flotta_proto.flotta.storage_pb2 import (
     DECIDE,
     DECIDE_QUERIED,
@@ -195,8 +195,11 @@ class Dispatcher:
                     return
                 if failure is not None:
                     continue
-            if node_request.session_revision and route and call.session_shards() not in (0, route.shard_count):
-                # Shards have split or merged: the revision that the session has seen may be that of another shard.
+            if (
+                node_request.session_revision
+                and route
+                and not RequestRules.keeps_session(call.session_shards(), route.shard_count)
+            ):
                 routing.make_strong(node_request)
                 call.any_replica = False
             self._spread += 1
@@ -286,7 +289,7 @@ class Dispatcher:
         retryable = not kind.is_write or bool(node_request.request_id) or call.is_idempotent
         expires_ms = call.deadline_ms
         if retryable and not call.is_patient:
-            transfer_ms = (call.size >> 16) * 64  # an early retry of a large value would only congest a slow link
+            transfer_ms = RequestRules.transfer_ms(call.size)
             expires_ms = min(expires_ms, now_ms + self._attempt_ms + call.extra_ms + transfer_ms)
         # A function waits in a queue at the node, and a retried call finds it there. So the node has all the time.
         until_ms = call.deadline_ms if kind.waits_at_node else expires_ms

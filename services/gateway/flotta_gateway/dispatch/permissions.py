@@ -16,9 +16,8 @@ from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import NoTable, RateLimited, ServiceError, Unavailable
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, Right
 from flotta_cluster.requests.request_kinds import KINDS
-from flotta_native import Quota
+from flotta_native import Quota, RequestRules
 from flotta_proto.flotta.storage_pb2 import READ_TXN, TXN, Operation
-from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_runtime.security.client_certificates import is_certificate
 from flotta_runtime.security.credentials import PRESENTED, Credentials, KnownCredential
 
@@ -101,8 +100,10 @@ class Permissions:
         """Count a request. Raises RateLimited while an exceeded limit has to be made up for."""
         holder = self._holder(call.presented)
         if holder.is_limited and call.is_counted:
-            written = 0 if permission_of(call) is Right.READ else len(call.key) + len(node_request.value)
-            self._spend(holder, [Usage(table_id, call.weight, written, _keys_of(call, node_request))], now_ms)
+            txn = node_request.value if call.kind in (TXN, READ_TXN) else None
+            size = len(call.key) + len(node_request.value)
+            requests, written, keys = RequestRules.usage(permission_of(call) is Right.READ, size, txn, 0)
+            self._spend(holder, [Usage(table_id, call.weight * requests, written, call.weight * keys)], now_ms)
 
     def spend_together(self, usages: Sequence[Usage], now_ms: float) -> None:
         """Like `spend`, for a request of the present task about several tables. All are counted, or none."""
@@ -181,11 +182,3 @@ class Permissions:
 
 def permission_of(call: GatewayCall) -> Right:
     return KINDS[call.kind].right if call.right is None else call.right
-
-
-def _keys_of(call: GatewayCall, node_request: Operation) -> int:
-    """The number of keys that a request names."""
-    if call.kind not in (TXN, READ_TXN):
-        return call.weight
-    txn = Txn.FromString(node_request.value)
-    return len(txn.compares) + len(txn.success) + len(txn.failure)

@@ -6,6 +6,8 @@ Invariant: the answers define what log entries do, so they never change.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain, islice
+from typing import Final
 
 from flotta_proto.flotta.cross_shard_pb2 import IndexCompare
 from flotta_replica.api import LiveView, Row, View
@@ -21,6 +23,7 @@ from flotta_storage.core.shard_state import ShardState, Stage
 from flotta_storage.cross_shard.index_compares import QueryCheck, compare_queries
 from flotta_storage.txns.rows_host import RowsHost
 
+SHORT_RANGE_ROWS: Final = 8
 KeptRows = Mapping[bytes, bytes | None]
 
 
@@ -76,19 +79,28 @@ class LiveHost(ShardHost):
 
 
 class _StreamedView:
-    """A live view whose scans are cheap to begin. Most ranges of queries have only a few entries."""
+    """A live view whose scans are cheap to begin. Most ranges of queries have only a few entries, and are scanned
+    twice: for locks, and for their digest."""
 
-    __slots__ = ("_kept", "_view", "multi_get")
+    __slots__ = ("_kept", "_short_ranges", "_view", "multi_get")
 
     def __init__(self, view: LiveView, kept: KeptRows) -> None:
         self._view = view
         self._kept = kept
+        self._short_ranges: dict[tuple[bytes, bytes], list[Row]] = {}
         self.multi_get = view.multi_get
 
     def get(self, key: bytes) -> bytes | None:
         return self._kept[key] if key in self._kept else self._view.get(key)
 
     def scan(self, low: bytes, high: bytes | None, *, reverse: bool = False, limit: int | None = None) -> Iterator[Row]:
-        if high is None or limit is not None:
+        if high is None or limit is not None or reverse:
             return self._view.scan(low, high, reverse=reverse, limit=limit)
-        return self._view.stream(low, high, reverse=reverse)
+        if (known := self._short_ranges.get((low, high))) is not None:
+            return iter(known)
+        rows = self._view.stream(low, high, reverse=False)
+        first = list(islice(rows, SHORT_RANGE_ROWS + 1))
+        if len(first) > SHORT_RANGE_ROWS:
+            return chain(first, rows)
+        self._short_ranges[low, high] = first
+        return iter(first)

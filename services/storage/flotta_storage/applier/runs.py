@@ -26,13 +26,13 @@ from flotta_storage.core import keys
 from flotta_storage.core.index_catalog import IndexCatalog, decode_catalog
 from flotta_storage.core.ledger import decode_ledger
 from flotta_storage.core.noted_changes import NotedChange
-from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state
+from flotta_storage.core.shard_state import ShardState, Stage, applier_of, decode_state, encode_state
 from flotta_storage.core.write_runs import WriteResults
 from flotta_storage.core.writes import EXTENDED_WRITE, WRITE, WriteKind, WriteResult, decode_write
 from flotta_storage.indexes.maintenance import entry_writes, first_obstacle, rows_of_part, rows_under
 from flotta_storage.indexes.refusals import REFUSALS
 from flotta_storage.indexes.run_checks import all_fit, passes_unique, row_versions
-from flotta_storage.txns.rows_host import OutcomeFields, applier_of, txn_outcome
+from flotta_storage.txns.rows_host import OutcomeFields, txn_outcome
 from flotta_storage.txns.txn_command import history_rows
 
 _WITHOUT_STATE: Final = ShardState("", "", 0, 0, 1, 0, Stage.SEALED)  # such a replica owns no keys

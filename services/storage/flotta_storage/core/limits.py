@@ -92,6 +92,14 @@ def check_key(key: bytes) -> Refusal | None:
     return _refusal_of(RequestRules.check_key, key)
 
 
+def check_step(kind: int, prepare_or_decide: bytes) -> Refusal | None:
+    return _refusal_of(RequestRules.check_step, kind, prepare_or_decide)
+
+
+def check_compares(kind: int, prepare_or_decide: bytes) -> Refusal | None:
+    return _refusal_of(RequestRules.check_compares, kind, prepare_or_decide)
+
+
 def check_request_id(request_id: str) -> Refusal | None:
     return _refusal_of(RequestRules.check_request_id, request_id)
 

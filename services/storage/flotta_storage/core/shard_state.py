@@ -17,9 +17,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
-from flotta_cluster.hashing import has_tags, hashed_parts
+from flotta_cluster.hashing import has_tags
 from flotta_consensus.api import Members
-from flotta_native import key_hashes
+from flotta_native import Applier
 from flotta_replica.api import View
 from flotta_replica.dedup import TABLE_BYTES_MAX
 
@@ -76,19 +76,18 @@ class ShardState:
 
     def own(self, keys: Sequence[bytes]) -> list[bool]:
         """Whether the shard owns each of the keys."""
-        if self.sealed:
-            return [False] * len(keys)
-        index = self.shard_index
-        count = self.shard_count
-        return [key_hash % count == index for key_hash in key_hashes(hashed_parts(self.table, keys))]
+        return applier_of(self).own(keys)
 
     def admits(self, epoch: int, key: bytes) -> bool:
         """Whether a request may touch `key` here; never in a sealed shard. `epoch`: the one by which it was routed. It
         decides alone, because a router with the shard's epoch knows its keys. 0: the sender knows none, so the key
         decides."""
-        if self.stage is Stage.SEALED:
-            return False
-        return epoch == self.epoch if epoch else self.owns(key)
+        return applier_of(self).admits(epoch, key)
+
+
+@lru_cache(maxsize=1024)
+def applier_of(state: ShardState) -> Applier:
+    return Applier(state)
 
 
 def new_shard_state(shard_id: str, table: str, shard_index: int, shard_count: int) -> ShardState:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from flotta_native import RequestRules
 from flotta_replica.dedup import ROWS, split_row_key
 from flotta_replica.keys import DEDUP
 
@@ -25,10 +26,7 @@ _TAIL_AT: Final = len(TIMED_ROWS) + 8
 
 def attempt_ms(request_id: bytes) -> int | None:
     """The time of the first attempt, if the id names one."""
-    if not request_id.startswith(TIMED_PREFIX):
-        return None
-    digits, separator, _ = request_id[len(TIMED_PREFIX) :].partition(b":")
-    return int(digits) if separator and 0 < len(digits) <= 16 and digits.isdigit() else None
+    return RequestRules.attempt_ms(request_id)
 
 
 def timed_bound(time_ms: int) -> bytes:

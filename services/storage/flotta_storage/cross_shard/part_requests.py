@@ -13,9 +13,7 @@ from typing import Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
 from flotta_cluster.features import Feature
-from flotta_cluster.requests.query_checks import check_index_compares
 from flotta_cluster.requests.request_checks import RequestLimits
-from flotta_cluster.requests.request_limits import REQUEST_ID_BYTES_MAX
 from flotta_cluster.requests.txn_checks import KEYED_ANSWER_BYTES_MAX
 from flotta_consensus.api import Committed, Outcome
 from flotta_native import RequestRules
@@ -32,14 +30,12 @@ from flotta_proto.flotta.storage_pb2 import (
     Reply,
 )
 from flotta_proto.kvdb.gateway_pb2 import Status
-from flotta_replica.dedup import FINGERPRINT_BYTES
 from flotta_runtime.checks.requests import CheckedTxn, check_part
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.ledger import ATTEMPT_ID_BYTES
-from flotta_storage.core.limits import Refusal, check_key
+from flotta_storage.core.limits import Refusal, check_compares, check_step
 from flotta_storage.core.locking.key_locks import Footprint, footprint_of
-from flotta_storage.core.timed_ids import attempt_ms
 from flotta_storage.core.write_gate import WriteGate
 from flotta_storage.cross_shard.home_commands import decide_payloads
 from flotta_storage.cross_shard.part_commands import PARTS_MAX, finish_payload, prepare_payloads
@@ -65,7 +61,6 @@ _MESSAGES: Final[dict[int, type[Prepare | Decide | Finish]]] = {
     FINISH: Finish,
 }
 _STATUS_BYTES_MAX: Final = 64 << 10
-_QUERIED: Final = (PREPARE_QUERIED, DECIDE_QUERIED)  # admitted only if all replicas know version 3 of the commands
 
 
 class _Entry(NamedTuple):
@@ -161,9 +156,10 @@ class PartRequests:
         """A refusal if the shard takes no part in the attempt. Gateways end an attempt with an empty `txn`."""
         try:
             effects = check_part(asked.txn, RequestLimits(gate.limits.value_bytes_max), has_queries=bool(asked.queries))
-            check_index_compares(asked.queries)
         except (InvalidArgument, PayloadTooLarge) as error:
             return replies.refused(request, Refusal.of_error("txn", error))
+        if asked.queries and (refusal := check_compares(request.kind, asked.SerializeToString())):
+            return replies.refused(request, refusal)
         # A queried table may decide without being written. Once it moves, the new cluster would lack the request id.
         would_lose_id = gate.rule.moved and isinstance(asked, Decide) and bool(asked.queries and asked.request_id)
         if gate.read_only is not None and (effects.writes or gate.rule.is_copying or would_lose_id):
@@ -280,10 +276,8 @@ def _is_status(encoded: bytes) -> bool:
 
 def _malformed(request: Operation, asked: Prepare | Decide) -> Refusal | None:
     """Refuse fields with which the entry could not be applied."""
-    if len(asked.attempt.id) != ATTEMPT_ID_BYTES or asked.attempt.fence >= 1 << 63:
-        return Refusal("attempt", f"attempt needs an id of {ATTEMPT_ID_BYTES} bytes, and a fence of at most 63 bits")
-    if bool(asked.queries) != (request.kind in _QUERIED):
-        return Refusal("queries", "a PREPARE_QUERIED or DECIDE_QUERIED must have queries, and no other kind may")
+    if refusal := check_step(request.kind, asked.SerializeToString()):
+        return refusal
     if isinstance(asked, Prepare):
         return None
     if asked.refusal and not (asked.has_conflict and _is_status(asked.refusal)):
@@ -295,12 +289,4 @@ def _malformed(request: Operation, asked: Prepare | Decide) -> Refusal | None:
         return Refusal(
             "answer", f"only a DECIDE_KEYED has is_keyed, and up to {KEYED_ANSWER_BYTES_MAX} bytes of answer"
         )
-    if asked.key and (asked.request_id or asked.is_keyed) and (refusal := check_key(asked.key)):
-        return refusal
-    if not asked.request_id:
-        writes = asked.answer or asked.txn.success or any(vote.has_rows for vote in asked.votes)
-        return Refusal("request_id", "a transaction that writes needs a request id") if writes else None
-    is_timed = len(asked.request_id) <= REQUEST_ID_BYTES_MAX and attempt_ms(asked.request_id) is not None
-    if not is_timed or len(asked.fingerprint) != FINGERPRINT_BYTES:
-        return Refusal("request_id", "request_id must have the form flotta:<milliseconds>:<anything>")
     return None

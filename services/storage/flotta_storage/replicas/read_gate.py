@@ -76,6 +76,10 @@ class ShardView:
             self._wall_ms = self._stamp_ms(self.replica)
         return self._wall_ms
 
+    def may_have_expired_rows(self) -> bool:
+        """False only if that is known without a search."""
+        return True
+
     def writers_of(self, keys: Sequence[bytes]) -> list[int]:
         """For each key, the vote of a part whose lock blocks reads, or 0."""
         return writers_of(self.rows, keys, self.group_ms)

@@ -21,20 +21,27 @@ EXPIRY_LOOKAHEAD_MS: Final = 1_000  # a longer search would pass the tombstones 
 class ReadLane(ShardView):
     """A view of a shard that many reads share until the replica changes."""
 
-    __slots__ = ("_clock", "_first_expiry_ms", "_searched_until_ms", "applied", "version")
+    __slots__ = ("_first_expiry_ms", "_searched_until_ms", "_weak_lanes", "applied", "version")
 
-    def __init__(self, view: ShardView, clock: StampSource) -> None:
-        """A lane for the state of a live view that passes no locks. `clock` is that of STRONG reads."""
-        super().__init__(view.replica, view.state, None, view.checks_locks)
+    def __init__(self, view: ShardView, clock: StampSource | None) -> None:
+        """A lane for the state of a live view. `clock` is that of STRONG reads."""
+        super().__init__(view.replica, view.state, clock, view.checks_locks)
         machine = view.replica.machine
         self.version = machine.version
         self.applied = machine.applied_index()
-        self._clock = clock
+        self._weak_lanes: dict[bool, ReadLane] = {}
         self._first_expiry_ms: int | None = None
         self._searched_until_ms = -1
 
     def wall_ms(self) -> int:
-        return self._clock(self.replica)
+        return 0 if self._stamp_ms is None else self._stamp_ms(self.replica)
+
+    def for_weak_reads(self, *, passes_locks: bool) -> ReadLane:
+        """The same state, in which group time alone expires rows."""
+        if passes_locks not in self._weak_lanes:
+            view = ShardView(self.replica, self.state, None, self.checks_locks and not passes_locks)
+            self._weak_lanes[passes_locks] = ReadLane(view, None)
+        return self._weak_lanes[passes_locks]
 
     def blocks_gets(self, stored_keys: Sequence[bytes]) -> bool:
         """Whether one of the keys is locked, or is about to be written under a reservation."""
@@ -44,9 +51,9 @@ class ReadLane(ShardView):
             return True
         return self.checks_locks and any(self.writers_of(keys))
 
-    def may_have_expired_rows(self, is_strong: bool) -> bool:
-        """Whether the expiry index lists a row that has expired by group time, or for a STRONG read by the clocks."""
-        now_ms = max(self.group_ms, self.wall_ms()) if is_strong else self.group_ms
+    def may_have_expired_rows(self) -> bool:
+        """Whether the expiry index lists a row that has expired by group time or by the clock."""
+        now_ms = max(self.group_ms, self.wall_ms())
         if self._first_expiry_ms is None and self._searched_until_ms < now_ms:
             until_ms = now_ms + EXPIRY_LOOKAHEAD_MS
             entries = self.replica.machine.view().stream(*expiry_bounds(until_ms), reverse=False)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from typing import Final, NamedTuple
+from typing import Final
 
 from flotta_native import NodeScan, ScanReader
 from flotta_proto.flotta.storage_pb2 import ScanRange
@@ -27,20 +27,9 @@ from flotta_storage.scans.special_keys import SPECIAL_KEYS_MAX, SpecialKeys, lis
 STEP_ROWS: Final = 128  # about half a millisecond
 STEP_BYTES: Final = 256 << 10
 STEP_KEYS: Final = 2_048  # that are counted without their rows; about a millisecond
+SHORT_STEP_DIVISOR: Final = 4
 BLOCK_KEYS: Final = 256  # a write makes the next count read this many again
 EXPIRED_KEYS_MAX: Final = 128  # of a shard, for a count in the order of keys
-
-
-class StepLimits(NamedTuple):
-    """The limits on the work of one step of a scan."""
-
-    rows: int
-    bytes: int
-    keys: int
-    block_keys: int
-
-
-STEP_LIMITS: Final = StepLimits(STEP_ROWS, STEP_BYTES, STEP_KEYS, BLOCK_KEYS)
 
 
 class ChunkRefused(Exception):
@@ -51,51 +40,41 @@ class Chunk:
     """The rows of one reply, while they are being read. Call `freeze` before any of the replicas applies an entry,
     unless the chunk is closed by then.
 
-    With `begun`, it continues a reader that has taken a step in these states, which have no locks. `looked_up` has the
-    only keys that a scan of one frozen view wants. Raises ChunkRefused or StateCorrupt."""
+    `looked_up` has the only keys that a scan of one frozen view wants. Raises ChunkRefused or StateCorrupt."""
 
     _frozen: Sequence[FrozenView] = ()
     _first_locks: Sequence[bytes | None] = ()  # of each view, in the order of keys
 
     def __init__(
-        self,
-        request: NodeScan,
-        views: list[ShardView],
-        guarantee: int,
-        begun: ScanReader | None = None,
-        *,
-        looked_up: Sequence[bytes] = (),
+        self, request: NodeScan, views: Sequence[ShardView], guarantee: int, *, looked_up: Sequence[bytes] = ()
     ) -> None:
         self.views = views
         self._request = request
         self._looked_up = looked_up
         index_id = request.index_id
         self._index = None if index_id is None else _index_of(views, index_id)
-        if begun is not None:
-            self.reader = begun
-            return
         if len(views) > 1 and len({(view.state.table, view.state.shard_count) for view in views}) > 1:
             raise ChunkRefused("the shards differ in their table or shard count")
         self.reader = self._open_reader(guarantee)
         if self.reader.checks_locks:
             self._first_locks = [self._first_lock(view) for view in views]
 
-    def step(self) -> float:
-        """Read some rows, and return about how much of a full step that took."""
-        return self.reader.step(self, STEP_ROWS, STEP_BYTES, STEP_KEYS, 1)
+    def step(self, *, is_short: bool = False) -> float:
+        """Read some rows, and return about how much of a full step that took. `is_short`: fewer, unless the request
+        would fit into a full step."""
+        divisor = SHORT_STEP_DIVISOR if is_short and self._scan.rows_max >= STEP_ROWS else 1
+        return self.reader.step(self, STEP_ROWS, STEP_BYTES, STEP_KEYS, divisor)
 
     def stream_span(self, place: int, low: bytes, high: bytes) -> Iterator[Row]:
         """The stored keys of one shard in a span whose number the reader does not remember."""
-        self.freeze()
-        return self.views[place].rows.stream_ranges(KeyRanges(b"", [b""], low, high, self._scan.reverse))
+        return self._stream_keys(place, KeyRanges(b"", [b""], low, high, self._scan.reverse))
 
     def stream_rest(self, place: int, cut: bytes) -> Iterator[Row]:
-        """The scan of one shard from this tail on, or all of it, for the reader."""
-        self.freeze()
+        """The keys of one shard from this tail on, or all of them, for the reader."""
         ranges = self._ranges
         if cut:
             ranges = ranges._replace(end=cut) if ranges.reverse else ranges._replace(start=cut)
-        return self.views[place].rows.stream_ranges(ranges)
+        return self._stream_keys(place, ranges)
 
     def overdue_view(self) -> ShardView | None:
         """The shard in which a row has expired by the clock alone. No row of the chunk may be returned then."""
@@ -135,6 +114,14 @@ class Chunk:
             return KeyRanges(DATA_PREFIX, [b""], scan.start, scan.end, scan.reverse)
         return entry_ranges(scan, scan.start, scan.end)
 
+    def _stream_keys(self, place: int, ranges: KeyRanges) -> Iterator[Row]:
+        """A count of several ranges seeks back and forth between them, and a live stream has a fixed upper bound."""
+        rows = self.views[place].live_rows
+        if rows is not None and len(self._ranges.heads) == 1:
+            return rows.stream_keys(*ranges.outer_bounds(), reverse=ranges.reverse)
+        self.freeze()
+        return self.views[place].rows.stream_ranges(ranges)
+
     def _first_lock(self, view: ShardView) -> bytes | None:
         if self._index is not None or not view.checks_locks:
             return None
@@ -167,8 +154,8 @@ class Chunk:
             reader = ScanReader.of_blocks(
                 request, self.views, self._index, guarantee, special_keys, self._ranges, BLOCK_KEYS
             )
-            if reader.checks_locks:
-                self.freeze()  # `blocker` may read several ranges
+            if reader.checks_locks and len(self._ranges.heads) > 1:
+                self.freeze()  # `blocker` reads several ranges
             return reader
         self.freeze()  # its streams share an iterator between ranges, and pass small gaps at full speed
         streams = [view.rows.stream_ranges(self._ranges) for view in self.views]
@@ -200,7 +187,7 @@ class Chunk:
         return listed
 
 
-def _index_of(views: list[ShardView], index_id: int) -> OpenIndex | None:
+def _index_of(views: Sequence[ShardView], index_id: int) -> OpenIndex | None:
     """The index of all views, which has invalid rows if it has any in one of them."""
     chosen = None
     for view in views:

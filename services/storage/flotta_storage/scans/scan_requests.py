@@ -26,7 +26,7 @@ from typing import Final, NamedTuple
 from flotta_cluster.features import Feature
 from flotta_cluster.hashing import table_of
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
-from flotta_native import NodeScan, ScanReader
+from flotta_native import NodeScan
 from flotta_proto.flotta.storage_pb2 import ANY, LINEARIZABLE, Operation, Reply
 from flotta_runtime.checks.requests import known_bytes
 
@@ -35,6 +35,7 @@ from flotta_storage.core.locking.key_locks import ALL_KEYS, Footprint
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.reads.turn_reads import Later, demand_of
 from flotta_storage.replicas.read_gate import ANY_EPOCH, ShardView, meets_barrier, open_view
+from flotta_storage.replicas.read_lane import ReadLane
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import scan_bytes
@@ -42,7 +43,7 @@ from flotta_storage.requests.connection import NOT_CHARGED, Answer, Connection
 from flotta_storage.requests.guarantees import STRONG, Demand, ReadConsistency
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.scans.chunks import STEP_LIMITS, Chunk, ChunkRefused, StepLimits
+from flotta_storage.scans.chunks import Chunk, ChunkRefused
 from flotta_storage.scans.client_view import ClientView
 from flotta_storage.scans.scan_checks import MERGED_KINDS, parse_scan
 from flotta_storage.scans.scan_load import ScanLoad
@@ -54,7 +55,6 @@ WAITING_MAX: Final = 1_024
 LOOKUP_KEYS_MAX: Final = 32
 ARRIVAL_STEPS: Final = 8
 STEP_COST_MIN: Final = 1 / 16
-SHORT_STEP_DIVISOR: Final = 4
 PASS_MS: Final = 4  # no further step begins after this time, because even a few rows can be large or hard to find
 STEPS_PER_PASS_MAX: Final = 16
 
@@ -62,13 +62,19 @@ STEPS_PER_PASS_MAX: Final = 16
 class ArrivalLimits(NamedTuple):
     """The work of scans that take their first step when they arrive (`serving/fast_path_reads.py`)."""
 
-    step: StepLimits
     steps_max: float  # in one wake-up
-    step_cost_min: float
     time_ms: int  # for the scans of one frame
 
 
-ARRIVAL_LIMITS: Final = ArrivalLimits(STEP_LIMITS, ARRIVAL_STEPS, STEP_COST_MIN, PASS_MS)
+ARRIVAL_LIMITS: Final = ArrivalLimits(ARRIVAL_STEPS, PASS_MS)
+
+
+class FirstStep(NamedTuple):
+    """How the first step of an arriving scan has ended. A scan without a reply or a place is left to `take`."""
+
+    cost: float  # in steps
+    reply_frame: bytes | None = None
+    is_queued: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -133,25 +139,28 @@ class ShardScanner:
                         open_lane(replica)
                     self._groups.read_barrier_with(replica.group, partial(self._after_barrier, scan), timeout_ms)
 
-    def open_at_once(
-        self, request: NodeScan, replicas: Sequence[Replica], guarantee: int, begun: ScanReader | None
-    ) -> Chunk:
-        """A chunk for an arriving scan, whose replicas have its epochs and give its guarantee. Raises ChunkRefused or
-        StateCorrupt."""
+    def begin_at_once(
+        self, request: NodeScan, lanes: Sequence[ReadLane], guarantee: int, operation: bytes, connection: Connection
+    ) -> FirstStep:
+        """Take the first step of an arriving scan, whose lanes have its epochs and give its guarantee. Raises
+        ChunkRefused or StateCorrupt."""
         if request.has_totals and not self._knows_sums():
             raise ChunkRefused("the upgrade is not finished")
-        stamp_ms = self._shards.stamps.of if guarantee == LINEARIZABLE else None
-        views = []
-        for replica in replicas:
-            view = open_view(replica, ANY_EPOCH, stamp_ms, passes_locks=guarantee == ANY)
-            if view is None:
-                raise ChunkRefused("the replica is empty or sealed")
-            views.append(view)
-        return Chunk(request, views, guarantee, begun)
-
-    def first_step_divisor(self) -> int:
-        """The divisor of the first step of a long scan that arrives now. It is short if `adopt` would discard it."""
-        return 1 if self._has_free_place() else SHORT_STEP_DIVISOR
+        if guarantee != LINEARIZABLE:
+            lanes = [lane.for_weak_reads(passes_locks=guarantee == ANY) for lane in lanes]
+        chunk = Chunk(request, lanes, guarantee)
+        is_queued = False
+        try:
+            # Without a free place, an unfinished step is discarded.
+            cost = max(chunk.step(is_short=not self._has_free_place()), STEP_COST_MIN)
+            if not chunk.reader.ended:
+                is_queued = self.adopt(operation, chunk, connection)
+            elif chunk.overdue_view() is None and chunk.blocker() is None:
+                return FirstStep(cost, chunk.reader.serialised(as_frame=True))
+            return FirstStep(cost, is_queued=is_queued)
+        finally:
+            if not is_queued:
+                chunk.close()
 
     def adopt(self, operation: bytes, chunk: Chunk, connection: Connection) -> bool:
         """Let a chunk that has begun at once take its further steps in the queue. False: there is no capacity."""

@@ -23,7 +23,9 @@ class SpecialKeys(NamedTuple):
 def list_special_keys(view: ShardView, limit: int, *, lists_locks: bool) -> SpecialKeys | None:
     """The special keys of a view that has all rows. None if the shard has `limit` of a kind, or only its rows show
     which have expired."""
-    expiries = _first_keys(view, *keys.expiry_bounds(max(view.group_ms, view.wall_ms())), limit)
+    expiries = []
+    if view.may_have_expired_rows():
+        expiries = _first_keys(view, *keys.expiry_bounds(max(view.group_ms, view.wall_ms())), limit)
     if len(expiries) == limit:
         return None
     if expiries and view.rows.get(keys.CLEARED_KEY) is not None:

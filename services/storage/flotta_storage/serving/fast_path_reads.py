@@ -1,8 +1,7 @@
 """Python's side of direct reads: the gets, pages and counts that the native code answers without a turn
 (`native/src/py/direct_reads.rs`). `_ReadOwner` in `flotta_native.pyi` declares what that code uses here.
 
-A read that has to wait or to be refused is left to the request handler, which defines the right replies; tests compare
-both.
+A read that has to wait or to be refused is left to the request handler.
 
 Invariant: no lane outlives its replica's place in the table or a restore, because it would keep their files on disk.
 """

@@ -13,8 +13,8 @@ from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_replica.api import View
 
 from flotta_storage.core.rows import header_of
-from flotta_storage.core.shard_state import ShardState
-from flotta_storage.txns.rows_host import RowsHost, applier_of, txn_outcome
+from flotta_storage.core.shard_state import ShardState, applier_of
+from flotta_storage.txns.rows_host import RowsHost, txn_outcome
 from flotta_storage.txns.txn_command import TxnOutcome
 
 

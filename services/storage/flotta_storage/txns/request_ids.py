@@ -7,8 +7,8 @@ from typing import Protocol
 
 from flotta_replica.api import Command, Overlay
 
-from flotta_storage.core.shard_state import ShardState
-from flotta_storage.txns.rows_host import RowsHost, applier_of, txn_outcome
+from flotta_storage.core.shard_state import ShardState, applier_of
+from flotta_storage.txns.rows_host import RowsHost, txn_outcome
 from flotta_storage.txns.txn_command import TxnOutcome
 
 

@@ -1,4 +1,4 @@
-"""The native applier of a shard, and the part of its host that only reads rows. Pure.
+"""The part of the native applier's host that only reads rows. Pure.
 
 `applier/host.py` adds locks and queries.
 """
@@ -6,10 +6,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from functools import lru_cache
 from typing import Final
 
-from flotta_native import Applier
 from flotta_replica.api import Row, View
 from flotta_replica.dedup import outdated_keys
 from flotta_replica.overlay import Layer
@@ -25,11 +23,6 @@ OutcomeFields = tuple[int, int, bytes, bool]
 """An outcome as the applier returns it: kind, revision, encoded rest, and whether it repeats an earlier attempt."""
 
 _KINDS: Final = {kind.value: kind for kind in TxnKind}  # several times as fast as calling the enum
-
-
-@lru_cache(maxsize=1024)
-def applier_of(state: ShardState) -> Applier:
-    return Applier(state)
 
 
 def txn_outcome(fields: OutcomeFields) -> TxnOutcome:

@@ -44,7 +44,10 @@ def claim_of(request: Operation, replica: Replica) -> Footprint | None:
         return Footprint(clears=[(request.scan.start, request.scan.end)])
     if (txn := _as_txn(request)) is None:
         return None
-    footprint = footprint_of(txn)._replace(queries=request.queries)
+    try:
+        footprint = footprint_of(txn)._replace(queries=request.queries)
+    except ValueError:
+        return None
     return with_entries(footprint, txn, replica)
 
 

@@ -10,13 +10,14 @@ from flotta_replica.api import Command, Overlay
 from flotta_replica.dedup import FINGERPRINT_BYTES, row_key
 from flotta_storage.core import keys
 from flotta_storage.core.ledger import Ledger, read_ledger, write_ledger
-from flotta_storage.core.locking.key_locks import blocker, footprint_of
+from flotta_storage.core.locking.key_locks import blocker
 from flotta_storage.core.locking.queried_entries import query_blocker
 from flotta_storage.core.rows import UncachedView
 from flotta_storage.core.shard_state import ShardState, read_state
 from flotta_storage.core.txn_limits import StepFailure
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, kept_outcome
 
+from tests.harness.storage.model.locks import footprint_of
 from tests.harness.storage.model.parts import (
     Changes,
     changes_of,

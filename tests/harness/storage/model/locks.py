@@ -6,10 +6,11 @@ import struct
 from collections.abc import Iterable, Mapping, Sequence
 
 from flotta_proto.flotta.cross_shard_pb2 import IndexCompare
+from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_replica.api import Overlay
 from flotta_replica.codec import encode_value
 from flotta_storage.core import keys
-from flotta_storage.core.locking.key_locks import Footprint, query_lock_key
+from flotta_storage.core.locking.key_locks import Footprint, Range, query_lock_key
 from flotta_storage.core.locking.query_locks import queried_ranges
 
 _EXCLUSIVE = b"x"
@@ -56,3 +57,24 @@ def lock_queries(overlay: Overlay, vote: int, queries: Sequence[IndexCompare]) -
     index_ids = sorted({query.index_id for query in queries})
     ranges = [list(bounds) for bounds in queried_ranges(queries).bounds]
     overlay.put(query_lock_key(vote), encode_value([index_ids, ranges]))
+
+
+def footprint_of(txn: Txn) -> Footprint:
+    """The footprint of both branches, since the compares cannot be decided while their keys are locked."""
+    reads = set[bytes]()
+    writes = set[bytes]()
+    scans = list[Range]()
+    clears = list[Range]()
+    for compare in txn.compares:
+        if compare.HasField("range_end"):
+            scans.append((compare.key, compare.range_end))
+        else:
+            reads.add(compare.key)
+    for step in (*txn.success, *txn.failure):
+        kind = step.WhichOneof("step") or "get"
+        action = getattr(step, kind)
+        if kind in ("get", "delete") and action.HasField("range_end"):
+            (scans if kind == "get" else clears).append((action.key, action.range_end))
+        else:
+            (reads if kind == "get" else writes).add(action.key)
+    return Footprint(reads - writes, writes, scans, clears)

@@ -11,7 +11,7 @@ from flotta_replica.api import Command, Overlay
 from flotta_replica.overlay import Layer
 from flotta_storage.core import keys
 from flotta_storage.core.ledger import OpenPart, read_ledger, stored_part, write_ledger
-from flotta_storage.core.locking.key_locks import ALL_KEYS, Footprint, blocker, footprint_of
+from flotta_storage.core.locking.key_locks import ALL_KEYS, Footprint, blocker
 from flotta_storage.core.locking.queried_entries import query_blocker
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import UncachedView, header_of, headers_of
@@ -22,7 +22,7 @@ from flotta_storage.cross_shard.index_compares import ExpiryTimes, QueryCheck
 from flotta_storage.cross_shard.part_commands import PARTS_BYTES_MAX, PARTS_MAX
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, add_to_history, owns_all
 
-from tests.harness.storage.model.locks import lock, lock_queries, unlock
+from tests.harness.storage.model.locks import footprint_of, lock, lock_queries, unlock
 from tests.harness.storage.model.txn_steps import TxnRows
 from tests.harness.storage.model.txns import run_steps
 

@@ -10,7 +10,7 @@ from flotta_replica.api import Command, Overlay
 from flotta_replica.dedup import row_key
 from flotta_replica.overlay import Layer
 from flotta_storage.core.ledger import read_ledger
-from flotta_storage.core.locking.key_locks import blocker, footprint_of
+from flotta_storage.core.locking.key_locks import blocker
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import UncachedView
 from flotta_storage.core.shard_state import Stage, read_state
@@ -26,6 +26,7 @@ from flotta_storage.txns.txn_command import (
     recorded_outcome,
 )
 
+from tests.harness.storage.model.locks import footprint_of
 from tests.harness.storage.model.request_ids import CONFLICT, FRESH, DedupRun, ShardIds, is_untimely
 from tests.harness.storage.model.txn_steps import STEPS, StepRefused, TxnRows, holds
 

@@ -129,9 +129,6 @@ class DirectReader(ShardScanner):
         self._ahead_ms = ahead_ms
         self.part = None
         self.unfinished = []
-        self.has_needed_chunk = False
-        step = chunks.StepLimits(chunks.STEP_ROWS, chunks.STEP_BYTES, chunks.STEP_KEYS, chunks.BLOCK_KEYS)
-        self._reads.limits = self._reads.limits._replace(step=step)
         first, *others = (view.state.shard_id for view in views)
         request = pb.Operation(
             kind=kind, scan=scan, shard_id=first, epoch=1, more_shard_ids=others, more_epochs=[1] * len(others)
@@ -139,11 +136,8 @@ class DirectReader(ShardScanner):
         frame = pb.OperationFrame(operations=[request], barriers=[{"group_id": views[0].replica.group, "index": 1}])
         self._reads.take(frame.SerializeToString(), self)
 
-    def open_at_once(self, request, replicas, guarantee, begun):
-        self.has_needed_chunk = begun is None
-        return super().open_at_once(request, replicas, guarantee, begun)
-
     def adopt(self, operation, chunk, connection):
+        chunk.freeze()
         for view in chunk.views:
             view.wall_ms()  # the writes between steps move this clock
         self.unfinished = [chunk]
@@ -278,9 +272,9 @@ def test_both_readers_agree_with_sqlite(tmp_path, monkeypatch, seed):
                 assert result == native or is_merged, scan
                 check(scan, selected, ahead_ms, result, is_merged=is_merged)
             if direct.part is not None or direct.unfinished:
-                seen_directly[direct.has_needed_chunk, scan.count_only, bool(direct.unfinished)] += 1
+                seen_directly[scan.count_only, bool(direct.unfinished)] += 1
             seen[check(scan, selected, ahead_ms, native, is_merged=is_merged)] += 1
             for view in views if is_snapshot else ():
                 view.rows.close()
     assert len(seen) == 5, seen
-    assert len(seen_directly) == 8, seen_directly
+    assert len(seen_directly) == 4, seen_directly

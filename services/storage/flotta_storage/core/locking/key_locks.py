@@ -19,6 +19,7 @@ from bisect import bisect_left
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
+from flotta_native import Applier
 from flotta_proto.flotta.cross_shard_pb2 import IndexCompare
 from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_replica.api import Row, View
@@ -70,24 +71,10 @@ class Footprint(NamedTuple):
 
 
 def footprint_of(txn: Txn) -> Footprint:
-    """The footprint of both branches, since the compares cannot be decided while their keys are locked."""
-    reads = set[bytes]()
-    writes = set[bytes]()
-    scans = list[Range]()
-    clears = list[Range]()
-    for compare in txn.compares:
-        if compare.HasField("range_end"):
-            scans.append((compare.key, compare.range_end))
-        else:
-            reads.add(compare.key)
-    for step in (*txn.success, *txn.failure):
-        kind = step.WhichOneof("step") or "get"
-        action = getattr(step, kind)
-        if kind in ("get", "delete") and action.HasField("range_end"):
-            (scans if kind == "get" else clears).append((action.key, action.range_end))
-        else:
-            (reads if kind == "get" else writes).add(action.key)
-    return Footprint(reads - writes, writes, scans, clears)
+    """The footprint of both branches, since the compares cannot be decided while their keys are locked. Raises
+    ValueError for a step of an unknown kind."""
+    reads, writes, scans, clears = Applier.footprint(txn.SerializeToString())
+    return Footprint(set(reads), set(writes), scans, clears)
 
 
 def blocker(view: View, ledger: Ledger, wanted: Footprint, now_ms: float = math.inf) -> int:
