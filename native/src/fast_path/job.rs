@@ -1,13 +1,14 @@
 //! A call that the router has taken: its requests, the outcome of each, and the response.
 
+use super::commit_attempt;
 use super::delivery::Delivery;
 use super::quota::Meter;
 use super::reply::Reply;
 use super::request::Kind;
 use super::routed_page::RoutedPage;
-use super::router::commits::Commit;
 use super::routes::Route;
 use crate::limits::BATCH_GET_BYTES_MAX;
+use crate::messages::CrossShardResponseTableBuf;
 use crate::proto::{put_bytes, put_head, put_message, varint_len, Value, PREFIX_BYTES};
 use crate::schema::{batch_get_response, batch_response, code, status};
 use bytes::Bytes;
@@ -32,6 +33,21 @@ pub struct CallAttempts {
     pub age_us: u64,
     /// The attempts that have ended since the last time.
     pub attempts: Vec<Attempt>,
+}
+
+/// An attempt that the router is running.
+pub struct Commit {
+    pub attempt: commit_attempt::Attempt,
+    /// The deadline of the call, and then that of the finishes.
+    pub deadline_us: u64,
+    pub bytes: usize,
+    /// It began right after another commit of its home had ended, so probably a further one follows it.
+    pub is_in_series: bool,
+    /// The reservation that its prepares and its decide end; 0: none.
+    pub ticket: u64,
+    pub tenant: String,
+    pub principal: String,
+    pub layouts: Vec<CrossShardResponseTableBuf>,
 }
 
 pub struct Part {

@@ -8,15 +8,14 @@ use crate::fast_path::commit_parts::{divide, ShardPart};
 use crate::fast_path::commit_request::CommitRequest;
 use crate::fast_path::context::Caller;
 use crate::fast_path::delivery::Delivery;
-use crate::fast_path::job::{self, CallAttempts, Job, Owner, Part, Work};
+use crate::fast_path::job::{self, CallAttempts, Commit, Job, Owner, Part, Work};
 use crate::fast_path::quota::usage_of;
 use crate::fast_path::request::{Kind, Request};
 use crate::fast_path::routes::Route;
 use crate::kv::ids::attempt_ms;
 use crate::limits::TXN_SHARDS_MAX;
 use crate::messages::{
-    AttemptBuilder, CrossShardResponseBuilder, CrossShardResponseTableBuf, CrossShardResponseTableBuilder,
-    ReplyBuilder, StatusBuilder,
+    AttemptBuilder, CrossShardResponseBuilder, CrossShardResponseTableBuilder, ReplyBuilder, StatusBuilder,
 };
 use crate::schema::code;
 use bytes::Bytes;
@@ -28,21 +27,6 @@ const BACKOFF_US: u64 = 50_000;
 /// In a series of commits, the finish of blind writes waits this long for the next request to its node. That is mostly
 /// the next prepare, with which it then shares a round of consensus. Transactions rarely contend for such keys.
 const FINISH_DELAY_US: u64 = 2_000;
-
-/// An attempt that the router is running.
-pub struct Commit {
-    attempt: Attempt,
-    /// The deadline of the call, and then that of the finishes.
-    deadline_us: u64,
-    bytes: usize,
-    /// It began right after another commit of its home had ended, so probably a further one follows it.
-    is_in_series: bool,
-    /// The reservation that its prepares and its decide end; 0: none.
-    ticket: u64,
-    tenant: String,
-    principal: String,
-    layouts: Vec<CrossShardResponseTableBuf>,
-}
 
 /// A shard that has answered a decide of Python, so all its replicas can log `kv.fence`.
 pub struct Home {
