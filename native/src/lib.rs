@@ -2,7 +2,7 @@
 //!
 //! A module imports only from those in earlier lines of this list. `tests/suite/layers.rs` enforces that.
 //!
-//! 1. `hash`, `limits`, `locks`, `memory`, `metrics`, `os`, `peer`, `proto`, `ranges`, `schema`, `socket`: shared basics.
+//! 1. `hash`, `limits`, `locks`, `memory`, `metrics`, `optional_certificate`, `os`, `peer`, `proto`, `ranges`, `schema`, `socket`: basics.
 //! 2. `appender`, `io`, `messages`, `tls`, `watchdog`: appends to files, the I/O thread, typed protobuf messages, TLS
 //!    configuration, detection of a blocked event loop.
 //! 3. `admission`, `chain`: admission control at a gateway, certificate chain checks.
