@@ -1,6 +1,6 @@
 //! `IndexEncoder`: the entries of rows in a secondary index.
 
-use crate::kv::index::{CurrentEncoder, Encoder, INVALID};
+use crate::kv::index::{after_parts, CurrentEncoder, Encoder, INVALID};
 use crate::kv::stored::{data_key, user_key, Head};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -94,7 +94,7 @@ impl IndexEncoder {
         let position = entry.get(self.prefix.len()..).unwrap_or_default();
         match position.split_first() {
             Some((&INVALID, key)) => key,
-            _ => position.splitn(self.field_count + 1, |byte| *byte == b'#').last().unwrap_or_default(),
+            _ => after_parts(position, self.field_count),
         }
     }
 

@@ -21,7 +21,7 @@ use super::row_streams::{Bytes, Ranges, Rows};
 use super::shard_view::{OpenIndex, ShardView};
 use crate::fast_path::node_scan;
 use crate::kv::index::totals::Totals;
-use crate::kv::index::QUEUE_PREFIX;
+use crate::kv::index::{after_parts, QUEUE_PREFIX};
 use crate::kv::scan::{Capacity, Form, Taken};
 use crate::kv::stored::{data_key, Head, DATA};
 use crate::limits::READ_AT_ONCE;
@@ -393,13 +393,13 @@ impl ScanReader {
             step.done.keys += shard.rows.take_duplicates(py);
         }
         let prefix = self.encoder.as_ref().map_or(DATA, |encoder| encoder.get().prefix());
-        let with_head = &stored.as_bytes()[shard.space_bytes + prefix.len()..];
-        let position = with_head.splitn(self.head_parts + 1, |byte| *byte == b'#').last().unwrap_or_default();
-        let position_at = stored.as_bytes().len() - position.len();
+        let bytes = stored.as_bytes();
         let space_bytes = shard.space_bytes;
-        let key = user_key_of(self.encoder.as_ref().map(Py::get), &stored.as_bytes()[space_bytes..]);
+        let position_at =
+            bytes.len() - after_parts(&bytes[space_bytes + prefix.len()..], self.head_parts).len();
+        let key = user_key_of(self.encoder.as_ref().map(Py::get), &bytes[space_bytes..]);
         let is_shown = shard.owned.contains(key) && !(self.skips_queues && key.starts_with(QUEUE_PREFIX));
-        let key_at = is_shown.then(|| stored.as_bytes().len() - key.len());
+        let key_at = is_shown.then_some(bytes.len() - key.len());
         Ok(Some(StreamKey {
             shard: place,
             stored: stored.unbind(),
@@ -414,12 +414,16 @@ impl ScanReader {
     fn next_key(&mut self, py: Python<'_>, wanted: usize, step: &mut Step) -> PyResult<Option<StreamKey>> {
         let is_count = self.form == Form::Count;
         let share = if is_count { wanted } else { wanted / self.shards.len() };
-        while let Some(&place) = self.to_read.last().filter(|_| !is_count || self.queue.is_empty()) {
+        while let Some(&place) = self.to_read.last() {
             if step.is_over() || self.shards[place].counter.is_some() {
                 return Ok(None);
             }
+            let next = self.next_of(py, place, share, step)?;
+            if is_count && next.is_some() {
+                return Ok(next); // its shards are not merged
+            }
             self.to_read.pop();
-            if let Some(item) = self.next_of(py, place, share, step)? {
+            if let Some(item) = next {
                 let comes_later = |other: &StreamKey| other.comes_after(py, &item, self.reverse);
                 self.queue.insert(self.queue.partition_point(comes_later), item);
             }

@@ -110,6 +110,21 @@ impl Encoder {
     }
 }
 
+/// What follows the first `count` key parts, or all that there are. Counts call this for each entry, and a plain loop is
+/// also fast in builds that inline no iterator.
+pub fn after_parts(position: &[u8], mut count: usize) -> &[u8] {
+    let mut rest_at = 0;
+    let mut at = 0;
+    while count > 0 && at < position.len() {
+        if position[at] == b'#' {
+            count -= 1;
+            rest_at = at + 1;
+        }
+        at += 1;
+    }
+    &position[rest_at..]
+}
+
 /// Follows a path until a member is missing or null. `None`: it leads through a value that is not an object.
 fn descend<'a>(mut member: Option<&'a str>, path: &[String]) -> Option<Option<&'a str>> {
     for wanted in path {

@@ -6,7 +6,7 @@
 //! Invariant: a term grows by less than 10^18 for each entry, so it cannot overflow.
 
 use super::numbers::EXPONENT_BIAS;
-use super::{MISFIT, NULL};
+use super::{after_parts, MISFIT, NULL};
 use crate::limits::FIELDS_MAX;
 use crate::proto::{put_head, put_optional};
 use crate::schema::scan_part;
@@ -32,24 +32,12 @@ impl TotalledFields {
         let fields = TotalledFields { summed: sum_field.checked_sub(1), grouped: group_field.checked_sub(1) };
         (1..=FIELDS_MAX).contains(&sum_field.max(group_field)).then_some(fields)
     }
+}
 
-    /// The parts of the summed and of the grouped field, which are null and empty if there is no such field.
-    fn parts_in(self, position: &[u8]) -> Option<(&[u8], &[u8])> {
-        let mut summed = NULL;
-        let mut grouped = &position[..0];
-        let mut rest = position;
-        for place in 0..=self.summed.max(self.grouped)? {
-            let part;
-            (part, rest) = rest.split_at(rest.iter().position(|byte| *byte == b'#')? + 1);
-            if self.summed == Some(place) {
-                summed = part;
-            }
-            if self.grouped == Some(place) {
-                grouped = part;
-            }
-        }
-        Some((summed, grouped))
-    }
+/// Empty if the position has no such part.
+fn part_at(position: &[u8], place: usize) -> &[u8] {
+    let rest = after_parts(position, place);
+    &rest[..rest.len() - after_parts(rest, 1).len()]
 }
 
 #[derive(Default)]
@@ -133,9 +121,10 @@ impl Totals {
         self.bytes > self.bytes_max
     }
 
-    /// Adds an entry, unless one of the two fields does not fit the index. `None`: the position has other parts.
+    /// Adds an entry, unless one of the two fields does not fit the index. `None`: the summed one is no number.
     pub fn add(&mut self, position: &[u8]) -> Option<()> {
-        let (summed, grouped) = self.fields.parts_in(position)?;
+        let summed = self.fields.summed.map_or(NULL, |place| part_at(position, place));
+        let grouped = self.fields.grouped.map_or(&[][..], |place| part_at(position, place));
         if matches!(summed, MISFIT) || matches!(grouped, MISFIT) {
             return Some(());
         }
