@@ -65,6 +65,8 @@ ORDERED = {
     )
 }
 ORDERED[TAGGED] = (*ORDERED[SINGLE], "tag-updated")
+SUMMED = ("name-rank", "city-price", "tags")
+"""`tagged` begins with one of these, so that sums meet its first split or merge."""
 
 
 @contextmanager

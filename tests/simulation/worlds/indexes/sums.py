@@ -68,7 +68,8 @@ class SumReads:
     async def read(self, client: AsyncClient) -> None:
         workload = self._workload
         table = self._rng.choice((SINGLE, TAGGED, TAGGED, TAGGED))
-        names = [name for name in workload.indexes[table] if name in ORDERED[table]]
+        indexes = self._cluster.map_rules.newest.table_named(table).indexes
+        names = [index.spec.name for index in indexes if index.ready and index.spec.name in ORDERED[table]]
         if not names:
             return
         asked = self._draw(table, self._rng.choice(names))
@@ -88,9 +89,8 @@ class SumReads:
         self._transcript.count("sums_while_resharding", table == TAGGED and (was_resharding or self._is_resharding()))
 
     def _is_resharding(self) -> bool:
-        state = self._cluster.map_rules.newest
-        table = state.table_named(TAGGED)
-        return sum(shard.table == table.table_id for shard in state.shards.values()) != table.num_shards
+        operations = self._cluster.map_rules.newest.operations.values()
+        return any(operation.kind == "shard-count" and not operation.ended_ms for operation in operations)
 
     def _draw(self, table: str, name: str) -> SumQuery:
         rng = self._rng

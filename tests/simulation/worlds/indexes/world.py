@@ -42,6 +42,7 @@ from tests.simulation.worlds.indexes.schema import (
     ORDERED,
     SINGLE,
     STRICT,
+    SUMMED,
     TAGGED,
     TWIN_KEYS,
     extraction_by_name,
@@ -127,6 +128,7 @@ class IndexWorld:
             self._clients = [first, second]
             await first.create_table(TAGGED, shards=self._rng.choice((1, 2, 2)), replicas=3, tags=True)
             await asyncio.gather(*map(self._reset_rows, KEYS))
+            await self._create(TAGGED, self._rng.choice(SUMMED))
             steps = [partial(step, client) for client in self._clients for step in (workload.write, workload.write)]
             steps += [partial(workload.read, client) for client in self._clients]
             steps += [partial(sums.read, client) for client in self._clients]
