@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from flotta import AsyncClient
+from flotta_coordinator.core.state import OperationKind
 from flotta_sim.checkers import SafetyViolation
 from flotta_sim.clock import stream
 
@@ -90,7 +91,7 @@ class SumReads:
 
     def _is_resharding(self) -> bool:
         operations = self._cluster.map_rules.newest.operations.values()
-        return any(operation.kind == "shard-count" and not operation.ended_ms for operation in operations)
+        return any(operation.kind is OperationKind.SHARD_COUNT and not operation.ended_ms for operation in operations)
 
     def _draw(self, table: str, name: str) -> SumQuery:
         rng = self._rng
