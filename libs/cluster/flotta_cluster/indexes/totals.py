@@ -83,7 +83,7 @@ class Totals:
         self._groups: dict[bytes, _Total] = {b"": _Total()} if fields.grouped is None else {}
 
     def add(self, group: bytes, count: int, terms: Iterable[Decimal | int]) -> None:
-        """`group` is a key part, or empty without a grouped field."""
+        """Add entries to a group, which is a key part, or empty without a grouped field."""
         total = self._groups.get(group)
         if total is None:
             if len(self._groups) >= GROUPS_MAX:
