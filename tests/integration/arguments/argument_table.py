@@ -21,6 +21,7 @@ EXCEPTIONS = """
     Table.increment Transaction.increment Transaction.add Conditional.increment | min=None min=zero max=None
     Table.put Session.put Put Table.put_many Table.update Table.increment | expire_at=None
     Transaction.put Transaction.update Transaction.increment Transaction.add Conditional.put | expire_at=None
+    Table.touch Conditional.touch | expire_at=None
     Table.scan Snapshot.scan Transaction.scan Index.scan TransactionIndex.scan | offset=None offset=zero
     primatomic.Client.read_memory | offset=None offset=zero
     Index.scan Index.count TransactionIndex.scan TransactionIndex.count | start=empty
@@ -169,6 +170,8 @@ def row_of(site: Site, name: str) -> dict[str, Any]:
         "primatomic.Client.read_memory": {"key": "region", "offset": 5},
         "Live.wait_for": {"key": "mark2"},
     }
+    for method in ("Table.touch", "Conditional.touch"):
+        rows[method] = {"ttl_ms": VALID["ttl_ms"]}
     for method in ("Table.index", "Snapshot.index", "Transaction.index"):
         rows[method] = {"name": "name"}
     for method in ("Table.increment", "Conditional.increment", "Transaction.increment", "Transaction.add"):
