@@ -80,7 +80,9 @@ def find(known: KnownCredentials, name: str) -> Credential:
     """
     credential = known.find(name)
     if credential is None and name == ANONYMOUS:
-        return Credential(name=ANONYMOUS, tokens=0, created_ms=0, grants=permission_effects.DEFAULT_GRANTS)
+        return Credential(
+            name=ANONYMOUS, tokens=0, created_ms=0, grants=permission_effects.DEFAULT_GRANTS, certificates=[]
+        )
     if credential is None:
         raise NotFound(f"Credential {name!r:.150} not found. It may have been dropped.")
     return credential
