@@ -131,6 +131,8 @@ async def _txn(cluster: MatrixCluster, branch: str, step: str) -> Fields:
         fields = {"key": cluster.unique().encode(), "value": VALUE, "expire_at_ms": 4_000_000_000_000}
     if step == "touch_until":
         fields = await _key_request(cluster, TABLE, "touch") | {"expire_at_ms": 4_000_000_000_000}
+    if step == "bounded_add":
+        fields = {"key": cluster.unique().encode(), "number": 1, "max": 1}
     if step == "restore":
         fields["create_time_ms"] = 1
     if step == "put_unless":

@@ -223,7 +223,7 @@ def raise_unless_read(status: pb.Status) -> None:
 
 
 def raise_unless_ok(status: pb.Status, table: str = "") -> None:
-    """`table`: of a transaction with adds. Only a refusal across shards names the table itself."""
+    """Raise the error for a status. `table` is for the refusal of an add, which names its own only across shards."""
     code = status.code
     if code == _OK:
         return

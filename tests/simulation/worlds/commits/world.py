@@ -7,8 +7,8 @@ a second, so this simulator finds what the simulator of whole clusters is too sl
 Checked: all that `worlds/cluster/serial_order.py` checks, and that no part, lock or decision outlives the faults. A
 request whose outcome is unknown gets an answer when it is retried after the faults. Then one fault lasts
 (`lasting_faults.py`). A second run of the same seed has transactions that query indexes (`queries/world.py`). The
-third has counters that expire (`counters.py`), crowds on a healthy cluster (`crowds.py`), shared commits
-(`sharing.py`), or bursts of contended transactions (`bursts.py`).
+third has counters that expire (`counters.py`) and then bounded balances (`balances.py`), crowds on a healthy cluster
+(`crowds.py`), shared commits (`sharing.py`), or bursts of contended transactions (`bursts.py`).
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from flotta_sim.muted_logs import muted_logs
 
 from tests.harness.sim.result import RunResult, run_to_result
 from tests.simulation.worlds.cluster.workloads.list_clients import STRONG, Call, ListClients
+from tests.simulation.worlds.commits.balances import run_balances
 from tests.simulation.worlds.commits.bursts import run_bursts
 from tests.simulation.worlds.commits.counters import run_counters
 from tests.simulation.worlds.commits.crowds import run_crowds
@@ -38,7 +39,7 @@ from tests.simulation.worlds.commits.site import SETTINGS, CommitSite
 FAULTS_S = 1
 SETTLE_S = 10
 LIVENESS_S = 60
-THIRD_RUNS = (run_counters, run_crowds, run_sharing, run_bursts)  # seeds take turns
+LAST_RUNS = ((run_counters, run_balances), (run_crowds,), (run_sharing,), (run_bursts,))  # seeds take turns
 
 
 class _HastyClients(ListClients):
@@ -96,10 +97,9 @@ def run_keys(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
 
 def run_commits(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
     """The runs share nothing, so a change to one of them leaves the others' transcripts as they are."""
-    keys = run_keys(seed, echo)
-    if keys.violation:
-        return keys
-    result = keys.followed_by(run_queries(seed, echo))
-    if result.violation:
-        return result
-    return result.followed_by(THIRD_RUNS[seed % len(THIRD_RUNS)](seed, echo))
+    result = run_keys(seed, echo)
+    for run in (run_queries, *LAST_RUNS[seed % len(LAST_RUNS)]):
+        if result.violation:
+            break
+        result = result.followed_by(run(seed, echo))
+    return result

@@ -101,7 +101,7 @@ async def until_known(
 
 
 async def increment(calls: AsyncCalls, step: pb.Step, timeout_ms: Duration | None) -> int:
-    """`step` is a `bounded_add`."""
+    """Commit a `bounded_add`, and return the sum."""
     add = step.bounded_add
     if has_bounds(add):
         txn = pb.Txn(success=[step])
