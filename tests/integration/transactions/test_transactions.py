@@ -288,6 +288,9 @@ def test_a_transaction_from_a_file(cluster: WholeCluster, client: Client, tmp_pa
         orders.put("paid", balance)
         assert shell.invoke(command_line(), words).exit_code == exit_code
         assert [entry.value for entry in orders.scan("paid")] == [left]
+    file.write_text(json.dumps({"then": [{"add": "paid", "number": -50, "min": 0}]}))
+    assert shell.invoke(command_line(), words).stdout.startswith("paid\t0\n")
+    assert "below the minimum of 0" in shell.invoke(command_line(), words).stderr
     client.create_table("with-jobs", shards=1, tags=True)
     queue = client.queue("mail", table="with-jobs")
     queue.put("job")

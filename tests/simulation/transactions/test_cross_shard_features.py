@@ -7,8 +7,8 @@ from flotta_proto.flotta import access_pb2, tables_pb2
 from flotta_proto.flotta import cross_shard_pb2 as cross
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
-from flotta_proto.flotta.txn_pb2 import CrossShardRequest, Txn
-from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
+from flotta_proto.flotta.txn_pb2 import CommitRequest, CrossShardRequest, Txn
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import GetRequest, PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.cross_shard.part_requests import PartRequests
@@ -186,3 +186,44 @@ def test_planned_promotion_keeps_whole_transactions_and_request_ids(node, monkey
     node.cluster.wait(500)
     assert [value_in(node, name, b"k", address) for name in ("home", "part")] == [b"2", b"2"]
     assert commit_at_site().succeeded, "a retry gets the outcome at the source, although its compares fail by now"
+
+
+def add_up_to(most):
+    return Txn(success=[{"bounded_add": {"key": b"k", "number": 1, "max": most}}])
+
+
+def test_add_needs_the_permission_to_write(node):
+    users = Users(node.cluster)
+    create(node, "a")
+    users.create("app")
+    users.grant("app", access_pb2.READ, scope=access_pb2.ALL_TABLES)
+    tables = [{"name": name, "txn": add_up_to(0)} for name in ("default", "a")]
+    across = users.call("app", CrossShardStub, "Commit", CrossShardRequest(tables=tables))
+    alone = users.call("app", TransactionsStub, "Commit", CommitRequest(table="a", txn=add_up_to(0)))
+    assert (across.status.code, alone.status.code) == (Status.PERMISSION_DENIED, Status.PERMISSION_DENIED)
+
+
+def test_mirror_forwards_bounded_adds_and_keeps_their_outcomes_when_promoted(node):
+    def add_at_site(name):
+        request = CommitRequest(table="counters", txn=add_up_to(1), ctx={"request_id": first_id + name})
+        return node.cluster.call(TransactionsStub, "Commit", request, address=address, timeout=20)
+
+    create(node, "counters")
+    site = CalmSite(node.cluster, "counters")
+    address, first_id = site.world.gateways[0].address, id_at(node)
+    assert add_at_site("first").results[0].number == 1
+    info = add_at_site("second").status.info
+    assert (info.reason, info.key, info.value) == ("OUT_OF_BOUNDS", b"k", "1")
+    node.cluster.run(site.promote("counters"))
+    node.cluster.world.pass_until(lambda: "" if site.is_promoted("counters") else "counters", "not promoted")
+    node.cluster.wait(500)
+    assert add_at_site("first").results[0].number == 1
+    assert add_at_site("second").status.info == info
+    assert value_in(node, "counters", b"k", address) == b"1"
+
+
+def test_shared_commit_with_a_refused_add_is_withdrawn(node):
+    create(node, "a")
+    tables = [{"name": "default", "txn": puts(b"k")}, {"name": "a", "txn": add_up_to(0)}]
+    response = node.cluster.call(CrossShardStub, "Commit", CrossShardRequest(tables=tables, shared_shards=2))
+    assert (response.status.code, response.succeeded, value_in(node, "default", b"k")) == (Status.OK, False, b"")
