@@ -314,10 +314,10 @@ def _add_within(rows: TxnRows, add: BoundedAddStep) -> StepResult:
     number = int(text) + add.number
     if not -NUMBER_MAX <= number <= NUMBER_MAX:
         raise StepRefused(StepFailure.TOO_GREAT, add.key)
-    for name, is_beyond in (("min", number < add.min), ("max", number > add.max)):
-        if is_beyond and add.HasField(name):
-            numbers = b"%d %d %d " % (int(text), number, getattr(add, name))
-            raise StepRefused(StepFailure.OUT_OF_BOUNDS, numbers + add.key)
+    is_below = add.HasField("min") and number < add.min
+    if is_below or (add.HasField("max") and number > add.max):
+        numbers = b"%d %d %d " % (int(text), number, add.min if is_below else add.max)
+        raise StepRefused(StepFailure.OUT_OF_BOUNDS, numbers + add.key)
     if row is None and add.expire_at_ms:
         rows.put(add.key, b"%d" % number, rows.ttl_until(add.key, add.expire_at_ms))
     elif row is None:
