@@ -315,7 +315,7 @@ def certificate(
     """
     timeout_ms = duration_ms(timeout, "--timeout")
     with _importing_server():
-        from flotta_server.certificates.clients import issue_and_bind
+        from flotta_server.clients.certificates import issue_and_bind
         from flotta_server.data_directory import DataDirectory
     identity = _run_within(timeout_ms, issue_and_bind(DataDirectory(_path(data, "--data")), name, _path(out, "--out")))
     message = f"{out} is a certificate of {name}, with the identity {identity}"

@@ -19,7 +19,7 @@ from flotta import AsyncClient
 from flotta.errors import OutcomeUnknownError
 from flotta_cluster.hashing import shard_index
 from flotta_cluster.requests.request_limits import BATCH_GET_BYTES_MAX
-from flotta_gateway.faces.kvdb_batch_get import batch_get_calls
+from flotta_gateway.dispatch.batch_get import batch_get_calls
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta import kv_tables_pb2, kv_tables_pb2_grpc, storage_pb2
 from flotta_proto.kvdb import coordinator_pb2

@@ -13,11 +13,11 @@ from flotta_proto.kvdb import gateway_pb2
 from flotta_proto.kvdb.gateway_pb2_grpc import add_KvGatewayServicer_to_server
 from flotta_runtime.rpc.turn_service import CallMetadata, Replier
 
+from flotta_gateway.dispatch.batch_get import batch_get_calls
 from flotta_gateway.dispatch.call import GatewayCall, Respond
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.dispatch.node_call import RequestCalls
 from flotta_gateway.face_context import Face, FaceContext
-from flotta_gateway.faces.kvdb_batch_get import batch_get_calls
 from flotta_gateway.native_handlers import NativeHandlers, methods_of
 
 _KINDS: Final = (GET, PUT, DELETE)

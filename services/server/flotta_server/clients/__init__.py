@@ -1,0 +1,1 @@
+"""What a machine issues to the clients of its cluster."""
