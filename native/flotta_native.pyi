@@ -50,6 +50,7 @@ __all__ = [
     "Applier",
     "BlockCounts",
     "ClientTls",
+    "CommitAttempt",
     "DirectReads",
     "FailpointReached",
     "FastPathLanes",

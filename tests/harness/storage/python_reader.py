@@ -30,7 +30,7 @@ class PythonChunk(Chunk):
         reader.part.MergeFrom(ScanPart(revision=view.revision, guarantee=guarantee))
         return reader
 
-    def step(self) -> float:
+    def step(self, *, is_short: bool = False) -> float:
         self.reader.step()
         return 1
 
