@@ -18,7 +18,7 @@ from flotta._async.channels import CLOSED
 from flotta._async.gateways import AsyncGateways
 from flotta._async.primitives import current_owner, is_gone, run_all
 from flotta._core.arguments import Token
-from flotta._core.expiry import TABLE_DEFAULT
+from flotta._core.expiry import NEVER, TABLE_DEFAULT
 from flotta._core.fixtures import connection_factory
 from flotta._core.gateway_access import AddressPair, GatewayAccess
 from flotta.errors import UnavailableError
@@ -61,6 +61,11 @@ class AsyncConnections:
     @property
     def is_implicit(self) -> bool:
         return self._is_implicit
+
+    def serve_adapter(self, is_refused_in_transactions: bool) -> None:
+        """Make these a framework adapter's connections. A framework that sets no timeout means "never"."""
+        self.is_of_adapter = not is_refused_in_transactions
+        self.omitted_expiry = NEVER
 
     def gateway_access(self) -> GatewayAccess:
         return GatewayAccess(*self._select()._access)

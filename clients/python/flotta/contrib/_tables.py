@@ -17,7 +17,6 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 import flotta
 from flotta import AlreadyExistsError, FlottaWarning, InvalidArgumentError, NoTableError, WarningCode, split_url
-from flotta._core.expiry import NEVER
 from flotta._core.transactions.outside_calls import refuse_in_transaction, transaction_to_join
 from flotta.urls import parse_url
 
@@ -35,7 +34,7 @@ class SharedTable:
     Get one from `shared_table`. Threads, event loops and forked processes may share it.
 
     In a transaction's function, its calls take effect at once. With `refused_as`, they are refused under that name.
-    They ignore the table's default TTL, because a framework that sets no timeout means "never".
+    They ignore the table's default TTL.
     """
 
     def __init__(self, url: str, timeout_ms: int, refused_as: str = "") -> None:
@@ -45,15 +44,13 @@ class SharedTable:
             raise InvalidArgumentError("the URL has no path; it must name a table, as in flotta://localhost:7000/name")
         self.timeout_ms = parse_url(url).timeout_ms or timeout_ms
         self.client = flotta.Client(self._url, timeout_ms=self.timeout_ms)
-        self.client._calls.connections.is_of_adapter = not refused_as
-        self.client._calls.connections.omitted_expiry = NEVER
+        self.client._calls.connections.serve_adapter(bool(refused_as))
         self.table = self.client.table(self.name)
 
     @cached_property
     def async_client(self) -> flotta.AsyncClient:
         client = flotta.AsyncClient(self._url, timeout_ms=self.timeout_ms)
-        client._calls.connections.is_of_adapter = not self._refused_as
-        client._calls.connections.omitted_expiry = NEVER
+        client._calls.connections.serve_adapter(bool(self._refused_as))
         return client
 
     def sibling(self, name: str) -> SharedTable:
