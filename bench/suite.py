@@ -33,6 +33,7 @@ from bench.cluster import failover, idle_machine, scale_out
 from bench.commands import command_parser
 from bench.conduit import run as conduit
 from bench.harness.checkouts import built_checkout
+from bench.postgres import metering
 from bench.postgres import run as postgres
 from bench.queues import run as queues
 from bench.queues import workers
@@ -46,6 +47,7 @@ from bench.throughput import core, cross_shard, kvdb, request_costs
 PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "everyday": everyday.run,
     "postgres": postgres.run,
+    "metering": metering.run,
     "conduit": conduit.run,
     "sharded": sharded.run,
     "gets": kvdb.gets,
@@ -60,11 +62,12 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "idle-machine": idle_machine.run,
     "sdk": sdk.run,
 }
-PAGE_PARTS = ("conduit", "postgres", "everyday", "queue", "worker", "failover")  # docs/reference/performance.md
+# docs/reference/performance.md
+PAGE_PARTS = ("conduit", "postgres", "metering", "everyday", "queue", "worker", "failover")
 MORE_PARTS = ("sharded", "gets", "requests", "sizes", "cross-shard", "scale-out")
 BENCH = (*PAGE_PARTS, *MORE_PARTS)
 # They take `--against`.
-COMPARING_PARTS = ("conduit", "postgres", "everyday")
+COMPARING_PARTS = ("conduit", "postgres", "metering", "everyday")
 
 
 def make_parser() -> argparse.ArgumentParser:

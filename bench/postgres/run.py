@@ -9,7 +9,7 @@ import contextlib
 import os
 import signal
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -77,6 +77,18 @@ class ServiceWithClient(WithClient):
 
 def run(given: Namespace, folder: Path) -> Result:
     plan = Plan(given.rounds, given.seconds, SMOKE_CALLS if given.smoke else given.calls)
+    return result_of(measure_rows(given, folder, plan, PROGRAMS, ROWS))
+
+
+def measure_rows(
+    given: Namespace,
+    folder: Path,
+    plan: Plan,
+    programs: str,
+    rows: Sequence[Row],
+    variables: Mapping[str, str] | None = None,
+) -> list[Measure]:
+    """`programs`: the module that has the program for each system. `variables`: for its environment."""
     options = {"nodes": COPIES, "coordinators": given.coordinators}
     with contextlib.ExitStack() as stack:
         clients = []
@@ -84,22 +96,26 @@ def run(given: Namespace, folder: Path) -> Result:
             cluster = stack.enter_context(flotta(folder / name, shards=1, checkout=checkout, **options))
             cluster.name = name
             python = python_of(checkout)
-            clients.append(ServiceWithClient(folder / f"{name}-client", cluster, PROGRAMS, OURS, python=python))
+            clients.append(ServiceWithClient(folder / f"{name}-client", cluster, programs, OURS, variables, python))
         server = stack.enter_context(postgres(folder / "postgres", standbys=COPIES - 1))
-        clients.append(ServiceWithClient(folder / "postgres-client", server, PROGRAMS))
+        clients.append(ServiceWithClient(folder / "postgres-client", server, programs, variables=variables))
         cells: dict[str, tuple[Target, Sequence[Cell]]] = {}
         for client in clients:
-            cells[client.name] = (stack.enter_context(running(client)), [row.cell for row in ROWS])
-        return result_of(Bench(folder, plan, {"program": by_program}).run(cells))
+            cells[client.name] = (stack.enter_context(running(client)), [row.cell for row in rows])
+        return Bench(folder, plan, {"program": by_program}).run(cells)
 
 
 def result_of(measures: list[Measure]) -> Result:
+    return result_of_rows("postgres", "A program in Python, with Flotta and with PostgreSQL", ROWS, measures)
+
+
+def result_of_rows(part: str, title: str, rows: Sequence[Row], measures: list[Measure]) -> Result:
     facts = {}
-    for row in ROWS:
+    for row in rows:
         systems = by_cell(measures)[row.cell.name]
         if ratio := ratios(systems["flotta"], systems["postgres"], "rate"):
             facts[row.fact] = ratio
-    tables = [program_table("A program in Python, with Flotta and with PostgreSQL", measures)]
+    tables = [program_table(title, measures)]
     if any(measure.system == OTHER for measure in measures):
-        tables.append(rate_ratio_table({row.label: row.cell for row in ROWS}, measures))
-    return Result("postgres", tables, facts, measures, failures(measures))
+        tables.append(rate_ratio_table({row.label: row.cell for row in rows}, measures))
+    return Result(part, tables, facts, measures, failures(measures))

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from bench.clients.everyday import ROWS
 from bench.conduit import run as conduit
+from bench.postgres import metering
 from bench.postgres import run as postgres
 from bench.queues import run as queues
 from bench.reporting.comparisons import Comparison, compare, comparison_tables
@@ -39,12 +40,17 @@ def of_page(results: Mapping[str, Result]) -> dict[str, str]:
         "run": describe_run([*results.values()]),
         "readme": _readme_table({"PostgreSQL": operations | endpoints, "etcd": etcd}, failover, measured),
         "postgres": comparison_tables(operations, "PostgreSQL"),
+        "metering": metering_block(results["metering"]),
         "conduit": f"{CONDUIT_SECURITY}\n\n{comparison_tables(endpoints, 'PostgreSQL')}",
         "etcd": comparison_tables(etcd, "etcd"),
         **_of_queue(results["queue"]),
         "worker": "\n\n".join(_untitled(results["worker"])),
         "fail-over": _failover(failover),
     }
+
+
+def metering_block(result: Result) -> str:
+    return comparison_tables({row.label: compare(result, row.cell, "postgres") for row in metering.ROWS}, "PostgreSQL")
 
 
 def _untitled(result: Result) -> list[str]:

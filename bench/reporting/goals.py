@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from bench.harness.stats import Spread
+from bench.postgres import metering
 from bench.postgres import run as postgres
 from bench.queues import run as queues
 from bench.queues import workers
@@ -99,7 +100,7 @@ GOALS = [
     Goal("idle `flotta dev`: memory", "idle flotta dev MiB", 180, 120, False, "MiB"),
     Goal("idle `flotta server`: CPU", "idle flotta server CPU percent", 3, 1.5, False, "% of a core"),
     Goal("idle `flotta server`: memory", "idle flotta server MiB", 330, 250, False, "MiB"),
-    *(Goal(row.fact, row.fact, row.rate_min, row.rate_aim, True) for row in postgres.ROWS),
+    *(Goal(row.fact, row.fact, row.rate_min, row.rate_aim, True) for row in (*postgres.ROWS, *metering.ROWS)),
     *SCAN_CPU.values(),
     *VERSUS_REDIS.values(),
 ]

@@ -15,6 +15,7 @@ from bench.reporting.records import Run
 
 PEERS = {
     "postgres": ("PostgreSQL", "asyncpg"),
+    "metering": ("PostgreSQL", "asyncpg"),
     "conduit": ("PostgreSQL", "asyncpg", "FastAPI", "uvicorn"),
     "everyday": ("etcd", "grpcio"),
     "queue": ("Redis", "Celery"),

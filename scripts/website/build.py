@@ -36,6 +36,7 @@ SOURCES = (
     "LICENSE",
     "examples/*",
     "examples/shop/*.py",
+    "examples/metering/*.py",
     "examples/conduit/*.md",
     "examples/conduit/conduit/*.py",
     "examples/grpc/*.md",

@@ -1,4 +1,4 @@
-"""The example applications, the tutorial's shop and Conduit, and the pytest fixtures that their tests use."""
+"""The example applications, the tutorial's shop, Conduit and metering, and the pytest fixtures that their tests use."""
 
 import json
 import os
@@ -106,6 +106,12 @@ def test_fixtures_import_flotta_lazily() -> None:
 def test_the_tutorial_shows_the_code_of_the_shop() -> None:
     for name, code in printed_files().items():
         assert (EXAMPLES / "shop" / name).read_text().partition('"""\n\n')[2].startswith(code)
+
+
+def test_metering_passes_its_tests(tmp_path: Path) -> None:
+    shutil.copytree(EXAMPLES / "metering", tmp_path, dirs_exist_ok=True)
+    environ = os.environ | FOR_PYTEST | {"PYTEST_ADDOPTS": f"--basetemp={tmp_path / 'base'}"}
+    assert "6 passed" in output_of(f"{sys.executable} -m pytest -W error::flotta.FlottaWarning", tmp_path, environ)
 
 
 def test_conduit_runs_as_its_readme_says(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ from bench.clients.everyday import ROWS
 from bench.cluster import failover, scale_out
 from bench.conduit import run as conduit
 from bench.harness.stats import Measure
+from bench.postgres import metering
 from bench.postgres import run as postgres
 from bench.queues import run as queues
 from bench.queues import workers
@@ -60,7 +61,10 @@ def results(monkeypatch):
     shop += [measure("postgres", row.cell, 1500.0, 100.0) for row in postgres.ROWS]
     blog = [measure("flotta", cell, 40.0 * number, 900.0) for number, cell in enumerate(conduit.CELLS.values(), 1)]
     blog += [measure("postgres", cell, 2000.0, 300.0) for cell in conduit.CELLS.values()]
+    ledger = [measure("flotta", row.cell, 300.0, 900.0) for row in metering.ROWS]
+    ledger += [measure("postgres", row.cell, 600.0, 300.0) for row in metering.ROWS]
     parts = [
+        replace(metering.result_of(ledger), **STAMP),
         replace(conduit.result_of(blog), peers=["PostgreSQL 15.1", "FastAPI 1.0"], **STAMP),
         replace(postgres.result_of(shop), peers=["PostgreSQL 15.1"], **STAMP),
         replace(queues.result_of(jobs, 1, 1000, 900), **STAMP),
@@ -120,6 +124,7 @@ def test_publishing_fills_every_block_and_draws_the_chart(results, root):
         "| scan of 100 rows, 8 | 0.9 / 13 | 0.9 / 13 | 70 | 100 |",
         "| 10 | 0.81 | 0.95 |",
         "| Procrastinate | 500 |",
+        "| 50 to 100 events of one customer, 16 | 300 | 600 | 0.50 (0.50–0.50) |",
     ):
         assert expected in text
     assert (root / "bench" / "performance.svg").read_text().count(">2.47k<") == len(ROWS)
