@@ -137,14 +137,18 @@ class AsyncTransactionReads(Generic[V]):
         """Like `AsyncClient.get_all`, as reads of this transaction. They include its earlier writes."""
         wanted = checked_gets(self._calls, gets)
         note_keys(get.key for get in wanted)
+        keys: dict[AsyncCalls, list[bytes]] = {}  # by table and type
+        for get in wanted:
+            keys.setdefault(get.calls, []).append(get.key)
         with self._lock:
             self._run.check_open()
-            reads = [(AsyncTransactionReads[Any](get.calls, self._run), get.key) for get in wanted]
-            for view, key in reads:
-                view._accesses.read_range_rows((key,))
+            views = {calls: AsyncTransactionReads[Any](calls, self._run) for calls in keys}
+            for calls, view in views.items():
+                view._accesses.read_range_rows(keys[calls])
         if not self._run.contention.snapshot.is_consistent:
-            await self._read_together(reads)
-        return tuple([(await view._get_all([key]))[0] for view, key in reads])
+            await self._read_together([(views[get.calls], get.key) for get in wanted])
+        entries = {calls: iter(await view._get_all(keys[calls])) for calls, view in views.items()}
+        return tuple([next(entries[get.calls]) for get in wanted])
 
     async def _read_together(self, reads: list[tuple[AsyncTransactionReads[Any], bytes]]) -> None:
         """Read the keys that this run does not know yet, so that `_get_all` finds them."""
