@@ -160,7 +160,8 @@ def _add_step(fields: Fields, key: bytes, where: str) -> pb.Step:
     number = _number(fields, "number", where, 1, low=-NUMBER_MAX - 1)
     bounds = {name: _number(fields, name, where, low=-NUMBER_MAX) for name in ("min", "max") if name in fields}
     if bounds:
-        return pb.Step(bounded_add={"key": key, "number": number, "default_ttl": True, **bounds})
+        step = pb.BoundedAddStep(key=key, number=number, default_ttl=True, min=bounds.get("min"), max=bounds.get("max"))
+        return pb.Step(bounded_add=step)
     return pb.Step(add=pb.AddStep(key=key, number=number, default_ttl=True))
 
 

@@ -94,11 +94,11 @@ async def answer_to(
     except InvalidArgumentError as refusal:
         if refusal.reason != ErrorReason.CROSS_SHARD_DISABLED:
             raise
-        error = InvalidArgumentError(
+        spread = InvalidArgumentError(
             response.status.message, shard_id=response.status.shard_id, reason=ErrorReason.SEVERAL_SHARDS
         )
-        error.add_note(str(refusal))
-        raise error from None
+        spread.add_note(str(refusal))
+        raise spread from None
 
 
 async def _across_shards(

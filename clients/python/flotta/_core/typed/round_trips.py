@@ -65,7 +65,7 @@ def first_change(before: Any, after: Any) -> Change | None:
     if kind is type(after):  # shortcuts for the most common parts
         if kind in _SCALARS and before == after:
             return None
-        if type(before) is datetime and before.tzinfo is not after.tzinfo and before == after:
+        if kind is datetime and before.tzinfo is not after.tzinfo and before == after:
             return None
     if (names := field_names(kind)) is not None:
         if kind is not type(after) and class_of(before) is not class_of(after):
