@@ -62,9 +62,10 @@ def cancellations() -> int:
 
 
 def call_back(function: Callable[[], object], name: str) -> None:
-    """Call a function of the program in its event loop, and log what it raises."""
+    """Call a function of the program in its event loop, and log what it raises. It and its tasks are no part of the
+    running call, whose deadline would shorten their own calls."""
     try:
-        function()
+        background_context().run(function)
     except Exception:
         _LOG.exception("%s failed", name)
 

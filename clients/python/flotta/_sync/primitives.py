@@ -17,6 +17,7 @@ from functools import partial
 from typing import TypeVar
 
 from flotta._core.requests.deadlines import within_deadline_s
+from flotta._observers.running_calls import background_context
 from flotta._spare_threads import run_in_spare_thread
 from flotta._threads import Event as Event
 from flotta._threads import start_thread
@@ -54,11 +55,11 @@ def cancellations() -> int:
 
 def call_back(function: Callable[[], object], name: str) -> None:
     """Call a function of the program in a thread of its own, because it may take long, or wait for a thread that is in
-    a call."""
+    a call. Without a thread, it runs here, but outside the deadline of the running call."""
 
     def run() -> None:
         try:
-            function()
+            background_context().run(function)
         except BaseException:  # a sys.exit would otherwise go unnoticed
             _LOG.exception("%s failed", name)
 

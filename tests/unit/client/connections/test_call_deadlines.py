@@ -1,8 +1,10 @@
 """All requests of a call end by its deadline. The cluster is frozen, and time passes only while a request waits."""
 
 import asyncio
+import threading
 import time
 from contextvars import copy_context
+from unittest import mock
 
 import pytest
 from flotta import AsyncClient, LockTimeoutError, primatomic
@@ -11,6 +13,7 @@ from flotta._async.locks import ANSWER_MS
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.deadlines import Deadline, within_deadline_s
 from flotta._observers.running_calls import background_context
+from flotta._sync.primitives import call_back
 from flotta.transport.status import Code, RpcError
 from flotta_proto.primatomic import locks_pb2 as pb
 
@@ -88,6 +91,23 @@ async def test_releases_of_close_share_one_timeout(cluster):
     cluster.delay_s = 0.4 * TIMEOUT_S
     assert await cluster.seconds(client.close()) == (pytest.approx(TIMEOUT_S), None)
     assert cluster.methods.count("ReleaseLock") == 3
+
+
+async def test_on_lost_is_outside_the_deadline_of_close(cluster):
+    timeouts_s = []
+    client = AsyncClient("127.0.0.1:1", timeout_ms=TIMEOUT_S * 1000)
+    lock = client.lock("report", on_lost=lambda: timeouts_s.append(within_deadline_s(10 * TIMEOUT_S)))
+    await cluster.seconds(lock.__aenter__())
+    await cluster.seconds(client.close())
+    assert timeouts_s == [10 * TIMEOUT_S]
+
+
+def test_callback_without_a_thread_is_outside_the_deadline(cluster, monkeypatch):
+    timeouts_s = []
+    monkeypatch.setattr(threading.Thread, "start", mock.Mock(side_effect=RuntimeError))
+    with Deadline(1_000):
+        call_back(lambda: timeouts_s.append(within_deadline_s(9)), "on_lost")
+    assert timeouts_s == [9]
 
 
 def test_deadline_limits_only_its_own_block(cluster):
