@@ -244,6 +244,7 @@ LATER_MS = 3_786_912_000_000  # the start of 2090
         ("01/01/2020", "01/01/2090", ["--zone", "UTC", "--type", "at=date:%d/%m/%Y"]),
         ("1577836800", str(LATER_MS // 1000), []),
         ("1577836800000", str(LATER_MS), []),
+        ("1501011012345", str(LATER_MS), ["--zone", "UTC", "--type", "at=str"]),
     ],
 )
 def test_records_expire_after_their_own_time(shell: Shell, old: str, new: str, flags: list[str]) -> None:

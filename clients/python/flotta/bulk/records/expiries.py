@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta, tzinfo
@@ -17,6 +18,8 @@ from flotta.bulk.records.options import RecordOptions
 # Neither range has a date that is written as a number, such as 20261224 or 20261224093000.
 _SECONDS: Final = (10**8, EXPIRE_AT_MS_MAX // 1000)
 _MILLISECONDS: Final = (10**11, EXPIRE_AT_MS_MAX)
+# Longer than a date. `fromisoformat` takes any character as the separator, so it would read 1801011012345 as in 1801.
+_NUMBER: Final = re.compile(r"[0-9]{9,}(\.[0-9]+)?")
 
 
 def expiry_fields(values: Sequence[str], places: Sequence[int], unit: str, options: RecordOptions) -> list[list[int]]:
@@ -44,6 +47,8 @@ def _expiry_ms(cell: object, options: RecordOptions) -> int:
 
 
 def _time_ms(cell: object, zone: tzinfo | None) -> int:
+    if isinstance(cell, str) and _NUMBER.fullmatch(cell):
+        cell = float(cell)
     if isinstance(cell, float):
         if _SECONDS[0] <= cell <= _SECONDS[1]:
             return round(cell * 1000)
