@@ -9,6 +9,7 @@ from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator.core import access_transitions, draft
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.access_commands import (
+    BindCertificate,
     CreateCredential,
     DropCredential,
     RotateCredential,
@@ -264,3 +265,21 @@ def test_the_newest_changes_are_kept(world: World, monkeypatch: pytest.MonkeyPat
     for number in range(9):
         create(world, f"c{number}")
     assert [entry.subject for entry in world.state.access_log] == ["c4", "c5", "c6", "c7", "c8"]
+
+
+def test_identity_copied_from_a_printed_certificate_is_refused(world: World) -> None:
+    create(world, "shop")
+    copied = {
+        "URI:spiffe://example.org/shop": "without the label URI:",
+        "DNS:shop.example.org": "without the label DNS:",
+        "CN=shop,O=Acme": "omit the subject's O",
+        "CN=shop, OU = Sales": "omit the subject's OU",
+        "CN=shop/emailAddress=ann@example.org": "omit the subject's emailAddress",
+    }
+    for identity, advice in copied.items():
+        result = world.submit(BindCertificate("shop", identity, "ann"))
+        assert not isinstance(result, Applied) and result.message.endswith(advice), result
+    valid = ("CN=Acme, Inc.", "CN=client/shop/app", "ldap://example.org/CN=shop,O=Acme")
+    for identity in valid:
+        world.do(BindCertificate("shop", identity, "ann"))
+    assert world.state.credentials["shop"].certificates == valid

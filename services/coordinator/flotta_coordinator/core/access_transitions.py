@@ -54,6 +54,8 @@ _MAY: Final[dict[int, str]] = {
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@|:+-]{0,127}", re.ASCII)  # fits names of identity providers
 _NAMES: Final = "may contain up to 128 letters, digits and . _ - @ | : +, and must start with a letter or digit"
 _DIGEST = re.compile(r"[0-9a-f]{64}", re.ASCII)
+_NAME_LABEL = re.compile(r"(URI|DNS|IP|email):")
+_SUBJECT_ATTRIBUTE = re.compile(r"[,/+] ?(C|CN|DC|L|O|OU|ST|UID|emailAddress|serialNumber) ?=")
 
 
 def create_credential(draft: Draft, command: CreateCredential) -> Applied:
@@ -226,6 +228,11 @@ def _check_digest(digest: str) -> None:
 def _check_identity(identity: str) -> None:
     if len(identity) > IDENTITY_CHARS_MAX:
         raise checks.invalid("identity", f"has {len(identity)} characters; the limit is {IDENTITY_CHARS_MAX}")
+    # Text that is copied from a printed certificate looks valid, but would never match.
+    if label := _NAME_LABEL.match(identity):
+        raise checks.invalid("identity", f"must be a URI, or CN= and a common name, without the label {label[0]}")
+    if identity.startswith("CN=") and (attribute := _SUBJECT_ATTRIBUTE.search(identity)):
+        raise checks.invalid("identity", f"must have only the common name; omit the subject's {attribute[1]}")
     if not URI_IDENTITY.fullmatch(identity) and not COMMON_NAME_IDENTITY.fullmatch(identity):
         raise checks.invalid("identity", f"must be a URI, or CN= and a common name, not {checks.shown(identity)}")
 
