@@ -102,8 +102,11 @@ async def test_options_can_be_set_by_cli_api_and_console(tmp_path):
         assert [await grows(name) for name in "abc"] == [True] * 3
         await flotta(cluster, "table", "set", "a", "--no-grow", *gateway)
         await web.patch("/admin/tables/b", json={"grow": False})
+        await web.patch("/admin/tables/c", json={"default_ttl_ms": 90 * 86_400_000})
         await web.post("/console/table-options", data={"name": "c", "was_grow": "on"}, headers=SAME_SITE)
         assert [await grows(name) for name in "abc"] == [False] * 3
+        for page in ("tables", "table?name=c"):
+            assert "default TTL 90d" in (await web.get(f"/console/{page}")).text
         await flotta(cluster, "table", "set", "a", "--grow", *gateway)
         assert await grows("a")
 

@@ -84,6 +84,7 @@ async def test_rows_and_ttls_are_reverted_and_later_writes_and_queues_are_kept(c
     await table.put_many(later)
     await cluster.order("/admin/tables/orders/shards", num_shards=1)
     await until(lambda: has_one_shard(table))
+    await cluster.client.set_table_options("orders", default_ttl_ms=7 * DAY_MS)
     damaged = await values(table)
 
     lines = (await undo(cluster, "orders", "--dry-run", code=3)).stdout.splitlines()
@@ -120,7 +121,7 @@ async def test_rows_and_ttls_are_reverted_and_later_writes_and_queues_are_kept(c
     assert counts == {"update": 502, "insert": 2, "delete": 1, "already_reverted": 100, "changed_later": 2}
     assert await values(table) == expected | later | jobs
     assert (await table.get("ttl")).expire_time_ms == pytest.approx(expire_ms, abs=60_000)
-    assert (await table.get("expired")).expire_time_ms == 0
+    assert [entry.expire_time_ms for entry in await table.get_many(["changed", "deleted", "expired"])] == [0, 0, 0]
     assert (await undo(cluster, "orders", code=3)).stdout.splitlines()[-1].startswith("0 rows reverted, 605 already")
 
 

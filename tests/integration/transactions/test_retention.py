@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -9,7 +10,9 @@ from flotta import InvalidArgumentError, PreconditionFailedError, Put, VersionMi
 from flotta.contrib._tables import SharedTable
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.queue_rows import QUEUE_PREFIX
+from typer.testing import CliRunner
 
+from tests.harness.client.built_command_line import command_line
 from tests.integration.transactions.transact_cluster import (  # noqa: F401 - fixtures
     ACROSS,
     ONE_SHARD,
@@ -222,3 +225,80 @@ def test_invalid_expiry_is_refused(events, expiry, text):
     with pytest.raises(InvalidArgumentError, match=text):
         events.put_many({"k": "1"}, **expiry)
     assert events.get("k") is None
+
+
+@pytest.fixture(name="flotta")
+def flotta_fixture(served, tmp_path):
+    """Runs a command, and checks its exit code."""
+    gateway = f"127.0.0.1:{served[1].gateway.port}"
+    runner = CliRunner(env={"FLOTTA_GATEWAY": gateway, "FLOTTA_CONFIG": "", "XDG_CONFIG_HOME": str(tmp_path)})
+
+    def run(*words, code=0, stdin=None):
+        result = runner.invoke(command_line(), [*words, "--timeout", "30s"], input=stdin)
+        assert result.exit_code == code, (result.output, result.exception)
+        return result
+
+    return run
+
+
+def test_put_command_sets_the_expiry(events, flotta):
+    def put(key, *flags, code=0):
+        return flotta("put", key, "7", "--table", "events", *flags, code=code)
+
+    put("default")
+    put("never", "--persist")
+    put("time", "--expire-at", "2090-01-01T01:00:00+01:00")
+    put("time", "--keep-expiry")
+    assert [ttl_of(events, key) for key in ("default", "never")] == [DAY_MS, 0]
+    assert events.get("time").expire_time_ms == LATER_MS
+    assert "give a time in the future" in put("refused", "--expire-at", "2020-01-01", code=3).stderr
+    assert "for a duration, use --ttl" in put("refused", "--expire-at", "90d", code=2).stderr
+    assert "mutually exclusive" in put("refused", "--ttl", "1h", "--persist", code=2).stderr
+    assert events.get("refused") is None
+
+
+def test_txn_command_sets_the_expiry(events, flotta):
+    def run(step, code=0):
+        return flotta("txn", "-", "--table", "events", stdin=json.dumps({"then": [step]}), code=code)
+
+    run({"put": "default", "value": "7"})
+    run({"add": "counter", "min": 0})
+    assert [ttl_of(events, key) for key in ("default", "counter")] == [DAY_MS, DAY_MS]
+    run({"put": "time", "value": "7", "expire_at": "2090-01-01T00:00:00Z"})
+    run({"put": "time", "value": "8", "keep_expiry": True})
+    run({"touch": "counter", "expire_at": LATER_MS})
+    assert "give a time in the future" in run({"touch": "time", "expire_at": PAST.isoformat()}, code=2).stderr
+    assert "shows the current value" in run({"add": "time", "max": 8}, code=2).stderr
+    assert [(entry.value, entry.expire_time_ms) for entry in events.get_many(["time", "counter"])] == [
+        (b"8", LATER_MS),
+        (b"1", LATER_MS),
+    ]
+
+
+def test_table_commands_set_the_default(client, flotta):
+    def ttl_of_new_row():
+        client.table("visits").put("k", "7")
+        return ttl_of(client.table("visits"), "k")
+
+    flotta("table", "create", "visits", "--default-ttl", "1d")
+    assert ttl_of_new_row() == DAY_MS
+    flotta("table", "set", "visits", "--default-ttl", "90d")
+    flotta("table", "set", "visits", "--value-bytes-max", "1000")
+    flotta("table", "set", "visits", "--default-ttl", "0s", code=2)
+    flotta("table", "set", "visits", "--default-ttl", "1d", "--no-default-ttl", code=2)
+    assert ttl_of_new_row() == 90 * DAY_MS
+    assert "default TTL 90d" in flotta("table", "show", "visits").stdout
+    flotta("table", "set", "visits", "--no-default-ttl")
+    assert ttl_of_new_row() == 0
+
+
+def test_load_finds_the_expiry_column_as_it_finds_a_key_column(events, flotta, tmp_path):
+    def load(column, code=0):
+        return flotta("load", str(file), "--table", "events", "--key", "id", "--expire-from", column, code=code)
+
+    file = tmp_path / "events.csv"
+    file.write_bytes(b"\xef\xbb\xbfID;Valid.Until\r\n1;2090-01-01T00:00:00Z\r\n")
+    assert "there is no column 'valid.untl'; did you mean 'Valid_Until'?" in load("valid.untl", code=2).stderr
+    for column in ("Valid.Until", "valid_until"):
+        load(column)
+        assert [entry.expire_time_ms for entry in events.scan()] == [LATER_MS]

@@ -150,7 +150,7 @@ class AsyncKeyCalls(Generic[V]):
 
         The key expires after `ttl_ms`, at `expire_at`, or with `persist` never. With `keep_expiry`, an existing key
         keeps its expiry time. Pass at most one of these. Otherwise the table's default TTL applies, if it has one. An
-        `expire_at` that has passed raises InvalidArgumentError with the reason EXPIRY_PASSED.
+        `expire_at` that has passed raises PreconditionFailedError with the reason EXPIRY_PASSED.
 
         With `if_absent`, the write raises AlreadyExistsError if the key exists. With `if_version`, it raises
         VersionMismatchError unless the key has that version; 0 means that the key must not exist.

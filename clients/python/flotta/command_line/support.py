@@ -15,6 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, BinaryIO, NoReturn, TypedDict, TypeVar
 
+from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_cluster.times import parse_duration
 
@@ -37,6 +38,13 @@ REFUSED_HINT = (
     "otherwise `flotta table list` shows the options of each table, and `flotta table set` changes them"
 )
 USAGE_HINT = "nothing was done; correct the value above; `flotta COMMAND --help` describes each option"
+_COUNTER_HINT = f"{NOTHING_DONE}`flotta get KEY --table TABLE` shows the current value"
+_HINTS_BY_REASON: dict[str, str] = {
+    ErrorReason.EXPIRY_PASSED: f"{NOTHING_DONE}give a time in the future, or delete the key with `flotta del`",
+    ErrorReason.NOT_A_NUMBER: _COUNTER_HINT,
+    ErrorReason.OUT_OF_BOUNDS: _COUNTER_HINT,
+}
+"""For refusals to which the hint of their class does not apply."""
 TOO_LONG_HINT = "nothing was done; split it across several keys"
 TABLE_HINT = "nothing was done; `flotta table list` shows the tables that your FLOTTA_TOKEN may read"
 INDEX_HINT = "`flotta index list --table TABLE` shows the fields and state of each index"
@@ -137,6 +145,8 @@ def explained(
         yield
     except tuple(explanations) as error:
         code, hint = next(explanation for kind, explanation in explanations.items() if isinstance(error, kind))
+        if isinstance(error, errors.FlottaError):
+            hint = _HINTS_BY_REASON.get(error.reason, hint)
         fail(str(error), code, hint.removeprefix(NOTHING_DONE) if in_parts else hint)
 
 

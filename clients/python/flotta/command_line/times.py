@@ -10,9 +10,10 @@ from flotta_cluster.times import format_time, parse_time
 from flotta.command_line.support import Exit, duration_ms, fail
 
 _AGO = re.compile(r"(\S+)\s+ago")
+_PAST_HINT = "for example: '2026-12-24 09:30', '2026-12-24T08:30:00Z' or '10m ago'"
 
 
-def iso_time(text: str, flag: str, now: datetime) -> str:
+def iso_time(text: str, flag: str, now: datetime, syntax_hint: str = _PAST_HINT) -> str:
     """The time with its offset from UTC, as `2026-12-24T09:30:00+01:00`. A time without a zone is that of this
     terminal; one that its clocks skip or repeat is refused. `10m ago` counts back from `now`."""
     if match := _AGO.fullmatch(text.strip()):
@@ -27,8 +28,7 @@ def iso_time(text: str, flag: str, now: datetime) -> str:
         first = parsed.astimezone()
         second = parsed.replace(fold=1).astimezone()
     except (ValueError, OverflowError, OSError):
-        hint = "for example: '2026-12-24 09:30', '2026-12-24T08:30:00Z' or '10m ago'"
-        fail(f"{flag} {text!r} is not a time", Exit.USAGE, hint)
+        fail(f"{flag} {text!r} is not a time", Exit.USAGE, syntax_hint)
     if first.utcoffset() != second.utcoffset():  # the clocks were changed
         problem = "occurs twice" if first.replace(tzinfo=None) == parsed else "does not exist"
         hint = f"add its offset from UTC: {_iso(first)} or {_iso(second)}"

@@ -38,3 +38,5 @@ class ScannedFile:
     warnings: Sequence[str]
     unit: str = "line"
     """Records are counted instead of lines if a line has several."""
+    expiry_field: str = ""
+    """For CSV, the name that the column of `expire_from` has in the records."""

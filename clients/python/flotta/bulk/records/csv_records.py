@@ -68,6 +68,7 @@ def scan_csv(
         for name, declared in options.types.items()
     }
     options = replace(options, types=types)
+    expiry_field = names[_position(options.expire_from, header, names)] if options.expire_from else ""
 
     warnings = WarningSummary()
     if not options.first_line:
@@ -104,6 +105,7 @@ def scan_csv(
         key_columns=key_columns,
         chunks=_convert(spool, stored, list(zip(key_positions, key_columns, strict=True)), options.nulls),
         warnings=warnings.lines(),
+        expiry_field=expiry_field,
     )
 
 

@@ -7,7 +7,7 @@ import operator
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from flotta_cluster.text_format import count
@@ -96,6 +96,7 @@ def _spool_rows(
 ) -> list[str]:
     """Returns the warnings about keys."""
     warnings = WarningSummary(scanned.unit)
+    options = replace(options, expire_from=scanned.expiry_field or options.expire_from)
     for chunk in scanned.chunks:
         keys = build_keys(chunk, rows.count, scanned, options)
         values = list(map(str.encode, chunk.values))

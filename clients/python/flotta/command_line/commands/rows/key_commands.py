@@ -68,9 +68,7 @@ def put(
     name = os.fsencode(key)
     data = value_bytes(value, file)
     ttl_ms = None if ttl is None else duration_ms(ttl, "--ttl")
-    moment = (
-        None if expire_at is None else datetime.fromisoformat(iso_time(expire_at, "--expire-at", datetime.now(UTC)))
-    )
+    moment = None if expire_at is None else _expiry_time(expire_at)
 
     async def work() -> int:
         async with _connected(AsyncClient, where, timeout) as client:
@@ -87,6 +85,11 @@ def put(
 
     version = run(work(), where)
     print(json.dumps(as_json("key", name) | {"version": version}) if json_ else f"version {version}")
+
+
+def _expiry_time(text: str) -> datetime:
+    hint = "for example: '2031-12-24 09:30' or '2031-12-24T08:30:00Z'; for a duration, use --ttl"
+    return datetime.fromisoformat(iso_time(text, "--expire-at", datetime.now(UTC), hint))
 
 
 def get(

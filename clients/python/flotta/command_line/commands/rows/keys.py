@@ -33,7 +33,7 @@ _DESCRIBED: dict[str, Any] = {
     ],
     "ttl": Annotated[str | None, Option("--ttl", metavar="TIME", help="Time to live, e.g. 90s, 15m or 7d.")],
     "expire_at": Annotated[
-        str | None, Option("--expire-at", metavar="TIME", help="Expiry time, e.g. '2031-12-24 09:30'.")
+        str | None, Option("--expire-at", metavar="TIME", help="Expiry time, e.g. '2031-12-24 09:30' (local time).")
     ],
     "keep_expiry": Annotated[bool, Option("--keep-expiry", help="Keep the expiry time of an existing key.")],
     "persist": Annotated[bool, Option("--persist", help="Never expire, even if the table has a default TTL.")],

@@ -64,7 +64,7 @@ def txn(
         try:
             done = _commit(calls.of_table(arguments.table_name(table)), transaction)
         except (InvalidArgumentError, PreconditionFailedError) as error:  # not Exit.CONDITION: that is for `else`
-            raise InvalidArgumentError(with_file_field_names(str(error))) from error
+            raise InvalidArgumentError(with_file_field_names(str(error)), reason=error.reason) from error
     steps = transaction.success if done.succeeded else transaction.failure
     results = [_facts(step, result) for step, result in zip(steps, done.results, strict=True)]
     if json_:
