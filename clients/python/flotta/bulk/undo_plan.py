@@ -21,7 +21,7 @@ from flotta._core.arguments import as_ttl
 from flotta.models import Delete, Entry, Put
 
 EXPIRY_SLACK_MS: Final = 60_000
-"""A put can only set a TTL, so the expiry time of a reverted row is off by the latency of that request."""
+"""The put sends a TTL, so the expiry time of a reverted row is off by the latency of that request."""
 
 
 class Verdict(enum.StrEnum):
