@@ -28,6 +28,10 @@ from flotta_gateway.face_context import FaceContext
 _FRESH: Final = (0.0, ())
 
 
+class PassOn(Exception):
+    """The request is left to the ordinary handler of its method."""
+
+
 class UnaryMethod(NamedTuple):
     """A unary method of a gRPC service, with the classes of its messages."""
 
@@ -71,7 +75,7 @@ class NativeHandlers:
     def calls(self, method: int, request: Any, size: int, deadline_ms: float, done: Respond) -> RequestCalls:
         """The calls that answer a request of `size` bytes. `method` is its index in `methods`; `done` takes the
         serialised response. Without any calls the response is empty. Raises InvalidArgument or PayloadTooLarge for a
-        request that is refused as a whole."""
+        request that is refused as a whole, and PassOn if the face has a servicer for it."""
         raise NotImplementedError
 
     def adapt(self, calls: Sequence[GatewayCall], metadata: CallMetadata | None) -> None:
@@ -105,6 +109,9 @@ class NativeHandlers:
                 made, first = self.calls(
                     method, request, len(message), deadline_ms, partial(self._answer, replier, number)
                 )
+            except PassOn:
+                replier.pass_on(number)
+                continue
             except ServiceError as error:
                 if attempts:  # the router has sent what is refused here, and some of it may have been done
                     error = Timeout(f"the request was refused, but may already have been applied: {error.message}")

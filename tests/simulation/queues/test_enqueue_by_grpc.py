@@ -65,7 +65,7 @@ class Producer:
         """Take and acknowledge the ready jobs, and return their ids."""
         keys = QueueKeys(queue)
         self.commit(lease("a", keys=keys))
-        request = TakeRequest(table=self.table, queue=queue, consumer="a", jobs_max=9)
+        request = TakeRequest(table=self.table, queue=queue, consumer="a", jobs_max=20)
         job_ids = [taken.id for taken in self.cluster.call(QueuesStub, "Take", request).jobs]
         for job_id in job_ids:
             self.commit(delete(keys.held("a", job_id)), delete(keys.body(job_id)))
@@ -144,6 +144,7 @@ def test_retries_at_another_gateway_add_nothing_after_a_split_and_the_jobs_end(p
     options = ({}, {"group": "ann"}, {"dedup": b"k"}, {"group": "bob", "dedup": b"l"})
     jobs = [producer.job(queue, **fields) for queue in queues for fields in options]
     requests = [pb.EnqueueRequest(ctx=producer.context(), job=job) for job in jobs]
+    requests += [pb.CommitRequest(ctx=producer.context(), jobs=[producer.job(queue)] * 2) for queue in queues]
     for queue in queues:
         batch = [producer.job(queue, group="eve"), *(producer.job(other) for other in queues)]
         requests.append(pb.CommitRequest(ctx=producer.context(), jobs=batch, tables=[order(queue.encode())]))
@@ -156,7 +157,7 @@ def test_retries_at_another_gateway_add_nothing_after_a_split_and_the_jobs_end(p
 
     job_ids = send_all(0)
     orders = producer.rows(b"", "default")
-    assert len(set(job_ids)) == len(jobs) + 6
+    assert len(set(job_ids)) == len(jobs) + 10
     assert send_all(1) == job_ids
     assert sorted(producer.finish("mail") + producer.finish("images")) == sorted(job_ids)
     producer.split()
@@ -174,6 +175,31 @@ def test_reused_request_id_overwrites_no_job(producer, group):
     assert producer.send(pb.EnqueueRequest(ctx=ctx, job=producer.job(dedup=b"k"))).job_id not in ("", first)
     assert producer.send(pb.CommitRequest(ctx=ctx, jobs=[producer.job()])).job_ids[0] != first
     assert producer.rows()[QueueKeys("mail").body(first)].value == b"hello"
+
+
+@pytest.mark.parametrize("is_plain_first", [True, False])
+def test_reused_request_id_overwrites_no_job_of_another_kind_of_commit(producer, is_plain_first):
+    ctx = producer.context()
+    plain = pb.CommitRequest(ctx=ctx, jobs=[producer.job(body=b"plain")])
+    mixed = pb.CommitRequest(ctx=ctx, jobs=[producer.job(body=b"mixed"), producer.job("images")])
+    first, second = (plain, mixed) if is_plain_first else (mixed, plain)
+    assert producer.send(first).succeeded
+    rows = producer.rows()
+    assert producer.send(second, gateway=1).status.info.reason == "REQUEST_ID_REUSED"
+    assert producer.rows() == rows
+
+
+@pytest.mark.parametrize("group", ["", "ann"])
+def test_each_job_of_a_commit_keeps_its_body_options_and_order(producer, group):
+    delays = [0, 0, 60_000, 60_000, 0, 0]
+    jobs = [producer.job(body=b"%d" % n, delay_ms=delay_ms, group=group) for n, delay_ms in enumerate(delays)]
+    job_ids = producer.send(pb.CommitRequest(ctx=producer.context(), jobs=jobs)).job_ids
+    rows = producer.rows()
+    assert [rows[QueueKeys("mail").body(job_id)].value for job_id in job_ids] == [job.body for job in jobs]
+    if group:
+        assert producer.finish() + producer.finish() + producer.finish() == job_ids[:2]
+    else:
+        assert producer.finish() == job_ids[:2] + job_ids[4:]
 
 
 @pytest.mark.parametrize("group", ["", "ann"])
@@ -248,6 +274,11 @@ def test_bad_request_is_refused_with_its_field_and_changes_nothing(producer):
         assert (status.code, status.info.field) == (Status.INVALID_ARGUMENT, field)
     status = producer.send(pb.CommitRequest(jobs=[job], tables=[{**order(b""), "name": producer.table}])).status
     assert status.code == Status.INVALID_ARGUMENT and "compares[0].key" in status.message
+    large = producer.job(body=bytes(1 << 20))
+    status = producer.send(pb.CommitRequest(jobs=[large] * 5)).status
+    assert (status.code, status.info.field) == (Status.PAYLOAD_TOO_LARGE, "jobs")
+    status = producer.enqueue(group="ann", body=bytes(5 << 20)).status
+    assert (status.code, status.info.field) == (Status.PAYLOAD_TOO_LARGE, "job.body")
     assert producer.enqueue(table="other").status.code == Status.NO_TABLE
     assert producer.rows() == {}
     assert len(producer.send(pb.CommitRequest(jobs=[producer.job(group="ann", dedup=b"k")] * 1_000)).job_ids) == 1_000

@@ -86,6 +86,7 @@ class NativePort:
         self._turns = turns if turns is not None else Turns()
         self._turn_services = TurnServices(turn_services, access, calls, on_fatal)
         self._first = len(self._turn_services.paths)  # methods below this number belong to turn services
+        self._behind: dict[int, HandledMethod] = {}  # for the calls that those pass on, by method
         self._handled: list[HandledMethod] = []
         self._running: dict[int, tuple[CallContext, asyncio.Task[None]]] = {}
         self._lasting: set[int] = set()
@@ -97,10 +98,13 @@ class NativePort:
         self._attacks = AttackLog()
 
     def add(self, path: str, handler: grpc.RpcMethodHandler[Any, Any], *, lasting: bool) -> None:
-        """Does nothing if a turn service serves `path`. `lasting`: the method's streams end only when clients end them,
-        so a stop does not wait for them."""
-        if path not in self._turn_services.paths:
-            self._handled.append(HandledMethod(path, handler, lasting))
+        """If a turn service serves `path`, the handler gets only the calls that it passes on. `lasting`: the method's
+        streams end only when clients end them, so a stop does not wait for them."""
+        handled = HandledMethod(path, handler, lasting)
+        if path in self._turn_services.paths:
+            self._behind[self._turn_services.paths.index(path)] = handled
+        else:
+            self._handled.append(handled)
 
     # --- start and stop
 
@@ -207,7 +211,7 @@ class NativePort:
 
     def _begin(self, unary: Unary) -> None:
         number, method, message, metadata, remaining_ms, peer, *tried = unary
-        route = self._handled[method - self._first]
+        route = self._behind[method] if method < self._first else self._handled[method - self._first]
         context = CallContext(metadata, remaining_ms, peer)
         if tried:
             context.router_ms, context.router_attempts = tried[0]

@@ -66,6 +66,7 @@ class TurnServices:
         self._on_fatal = on_fatal
         self._answers: Answers
         self._open: dict[int, _TurnCalls] = {}
+        self._passed: set[int] = set()  # in the present turn
         self._routes = [
             _TurnMethod(
                 number,
@@ -94,7 +95,7 @@ class TurnServices:
 
     def take(self, calls: Sequence[Unary]) -> list[Unary]:
         """Give each service its calls. Methods for the cluster's own processes refuse calls without the internal token.
-        Returns the calls that belong to no turn service."""
+        Returns the calls for ordinary handlers."""
         routes = self._routes
         opened = self._open
         methods = len(routes)
@@ -121,6 +122,9 @@ class TurnServices:
         for service, group in zip(self._services, groups, strict=True):
             if group:
                 self._give(service, group)
+        if self._passed:
+            others += [call for call in calls if call[0] in self._passed]
+            self._passed.clear()
         return others
 
     def _give(self, service: TurnService, calls: list[TurnCall]) -> None:
@@ -130,7 +134,7 @@ class TurnServices:
             text = log_unexpected(service.paths[calls[0].method], error, self._on_fatal)
             answered = self._answers.waiting()
             for call in calls:
-                if call.call not in answered:
+                if call.call not in answered and call.call not in self._passed:
                     self._answers.put((call.call, CODE_NUMBERS["INTERNAL"], text, None, None))
 
     def ended(self, calls: Iterable[int]) -> list[int]:
@@ -161,6 +165,10 @@ class TurnServices:
         code = CODE_NUMBERS[error.grpc_code]
         trailers = grpc_errors.trailers(error)
         self._answers.put((call, code, error.message, None, trailers or None))
+
+    def pass_on(self, call: int) -> None:
+        self._open.pop(call).counts.started -= 1  # the handler counts it
+        self._passed.add(call)
 
     def sent(self, answers: Sequence[CallAnswer]) -> None:
         """Count the calls whose answers have left."""

@@ -13,8 +13,8 @@ The server guarantees:
 The service guarantees:
 - `take` returns soon, and fails single bad calls instead of raising. After an exception, the calls of the turn that
   have no answer yet are answered INTERNAL. An InvariantError ends the process.
-- Each call is answered exactly once unless it ended. A call without an answer counts against the port's limits until
-  its deadline passes or its client leaves.
+- Each call is answered or passed on exactly once unless it ended. A call without an answer counts against the port's
+  limits until its deadline passes or its client leaves.
 """
 
 from __future__ import annotations
@@ -88,6 +88,10 @@ class Replier(Protocol):
 
     def fail(self, call: int, error: ServiceError) -> None:
         """Answer with the error's code, message and trailers, as in `flotta_cluster.grpc_errors`."""
+        ...
+
+    def pass_on(self, call: int) -> None:
+        """Leave a call to the ordinary handler of its method, which can await. Only within the `take` that got it."""
         ...
 
 

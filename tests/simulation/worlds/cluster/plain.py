@@ -13,6 +13,7 @@ from typing import Any
 import grpc
 from flotta_cluster.errors import ServiceError
 from flotta_gateway.dispatch.fast_path_requests import open_router
+from flotta_gateway.native_handlers import NativeHandlers
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta import indexes_pb2, kv_pb2, kv_tables_pb2, txn_pb2
 from flotta_runtime.clock import Clock
@@ -112,22 +113,30 @@ class PlainWay:
             for index, path in enumerate(service.paths):
                 _, name, method = path.split("/")
                 behaviour: Any = partial(self._serve, len(self._methods))
+                ordinary = getattr(servicers[name], method)
                 if isinstance(service, _Ordinary):
-                    behaviour = partial(self._ordinary, behaviour, index, getattr(servicers[name], method))
+                    behaviour = partial(
+                        self._ordinary, behaviour, service.requests[index], ordinary, service.counts[index]
+                    )
+                elif isinstance(service, NativeHandlers):
+                    behaviour = partial(self._ordinary, behaviour, service.methods[index].request, ordinary, "")
                 handler = grpc.unary_unary_rpc_method_handler(behaviour, bytes, bytes)
                 server.allow({name: OpenService()})  # they check permissions themselves
                 server.add_registered_method_handlers(name, {method: handler})
                 self._methods.append((service, index))
 
-    async def _ordinary(self, serve: Any, index: int, handler: Any, message: bytes, context: Any) -> bytes:
+    async def _ordinary(
+        self, serve: Any, request: Any, handler: Any, count: str, message: bytes, context: Any
+    ) -> bytes:
         response = await serve(message, context)
         if not isinstance(response, TurnCall):
-            self._count(_Ordinary.counts[index])
+            if count:
+                self._count(count)
             return response
         PRESENTED.set(authorization_of(context.invocation_metadata()))
         context.router_ms, context.router_attempts = response.tried or (0.0, ())
         context.was_routed = response.tried is not None
-        return (await handler(_Ordinary.requests[index].FromString(message), context)).SerializeToString()
+        return (await handler(request.FromString(message), context)).SerializeToString()
 
     async def _serve(self, number: int, message: bytes, context: Any) -> bytes:
         self._number += 1
@@ -200,7 +209,10 @@ class PlainWay:
     def fail(self, call: int, error: ServiceError) -> None:
         self._settle(call, b"", error)
 
-    def _settle(self, call: int, payload: bytes, error: ServiceError | None) -> None:
+    def pass_on(self, call: int) -> None:
+        self._settle(call, self._calls[call][1], None)
+
+    def _settle(self, call: int, payload: Any, error: ServiceError | None) -> None:
         future = self._calls[call][2]
         if future.done():
             return  # its client has gone

@@ -104,6 +104,21 @@ async def test_turn_service_receives_only_its_own_methods(serve: Serve) -> None:
     assert len(second.taken) == 1
 
 
+async def test_call_that_is_passed_on_gets_its_handler_and_counts_once(serve: Serve) -> None:
+    def only_empty(calls: Sequence[TurnCall], replier: Replier) -> None:
+        echo([call for call in calls if not call.message], replier)
+        for call in calls:
+            if call.message:
+                replier.pass_on(call.call)
+
+    served = await serve(Recorder(path("Other"), path("Fast"), take=only_empty))
+    answers = await asyncio.gather(*(served.call(path("Fast"), message) for message in (b"", b"a", b"", b"b")))
+    assert answers == [b" 1", b"plain a", b" 1", b"plain b"]
+    labels = {"grpc_service": NAME, "grpc_method": "Fast"}
+    assert served.sample("grpc_server_started_total", **labels) == 4
+    assert served.sample("grpc_server_handled_total", grpc_code="OK", **labels) == 4
+
+
 async def test_a_call_comes_with_metadata_deadline_and_peer(serve: Serve) -> None:
     recorder = Recorder(path("Fast"), take=echo)
     served = await serve(recorder)

@@ -25,7 +25,7 @@ from flotta_gateway.faces.flotta.cross_shard import CrossShardService
 from flotta_gateway.faces.flotta.functions import FunctionHandlers
 from flotta_gateway.faces.flotta.indexes import FlottaIndexesService, IndexQueriesService
 from flotta_gateway.faces.flotta.job_groups import JobGroupHandlers
-from flotta_gateway.faces.flotta.jobs import JobsService
+from flotta_gateway.faces.flotta.jobs import JobHandlers, JobsService
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.flotta.named_tables import FlottaTablesService
 from flotta_gateway.faces.flotta.queue_stats import QueueStatisticsService
@@ -67,6 +67,6 @@ def face(gateway: FaceContext) -> Face:
             (add_to_server, WatchesService(gateway), WATCHES),
             service_of(SourcesService(gateway)),
         ),
-        native_handlers=(kv, table_kv, transactions, functions, queues, job_groups),
+        native_handlers=(kv, table_kv, transactions, functions, queues, job_groups, JobHandlers(gateway)),
         stop=queues.stop,
     )
