@@ -165,7 +165,7 @@ class CoordinatorMember:
         metadata = context.invocation_metadata()
         if self.has_internal_token(metadata):
             return None
-        digest, identity = _proof_in(metadata)
+        digest, identity = _proof_in(metadata, self._token_time_ms())
         return map_readers.refusal_of(self.store.state(), digest, self._token_time_ms(), identity)
 
     async def authorize(self, path: str, context: Context) -> str:
@@ -173,7 +173,7 @@ class CoordinatorMember:
         metadata = context.invocation_metadata()
         if path not in kvdb_admins.ADMIN_PATHS or self.has_internal_token(metadata):
             return author_of(metadata)
-        digest, identity = _proof_in(metadata)
+        digest, identity = _proof_in(metadata, self._token_time_ms())
         if digest is not None or identity:
             state = await self.fresh(context)
             return kvdb_admins.author_of_admin(map_readers.holder_of(state, digest, identity, self._token_time_ms()))
@@ -249,12 +249,12 @@ class TableCreatingService(MemberService):
         self._replicas = replicas
 
 
-def _proof_in(metadata: Metadata | None) -> tuple[str | None, str]:
+def _proof_in(metadata: Metadata | None, wall_ms: int) -> tuple[str | None, str]:
     """The digest of the caller's token, or else the identity of its certificate."""
     presented = authorization_of(metadata)
     if presented is None:
         return None, ""
-    return (None, identity_of(presented)) if is_certificate(presented) else (digest_in(presented), "")
+    return (None, identity_of(presented, wall_ms)) if is_certificate(presented) else (digest_in(presented), "")
 
 
 def time_left_ms(context: Context) -> int:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from base64 import b64decode
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from flotta_cluster.permissions import URI_IDENTITY
 
@@ -22,9 +22,21 @@ def is_certificate(presented: str) -> bool:
     return presented.startswith(_PREFIX)
 
 
+class Subject(NamedTuple):
+    """Whom a certificate names, and until when."""
+
+    identity: str  # its only URI name or, without any, `CN=` and its only common name; empty if it has none
+    end_ms: int  # since the epoch
+
+
+def identity_of(presented: str, wall_ms: int) -> str:
+    """Empty if the certificate has no identity, or has expired: a connection can outlast it."""
+    identity, end_ms = subject_of(presented)
+    return identity if wall_ms < end_ms else ""
+
+
 @lru_cache(maxsize=1_000)
-def identity_of(presented: str) -> str:
-    """The certificate's only URI name or, without any, `CN=` and its only common name. Empty if it has no identity."""
+def subject_of(presented: str) -> Subject:
     from cryptography import x509  # slow to import, and needed only with a certificate
     from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
@@ -32,13 +44,14 @@ def identity_of(presented: str) -> str:
         certificate = x509.load_der_x509_certificate(b64decode(presented.removeprefix(_PREFIX)))
         extensions = [extension.value for extension in certificate.extensions]
         common_names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+        end_ms = (int(certificate.not_valid_after_utc.timestamp()) + 1) * 1000  # its last second counts
     except (ValueError, TypeError, x509.DuplicateExtension, x509.InvalidVersion, x509.UnsupportedGeneralNameType):
-        return ""  # `cryptography` is stricter than rustls
+        return Subject("", 0)  # `cryptography` is stricter than rustls
     names = [name for value in extensions if isinstance(value, x509.SubjectAlternativeName) for name in value]
     purposes = next((value for value in extensions if isinstance(value, x509.ExtendedKeyUsage)), None)
     is_for_servers = purposes is None or ExtendedKeyUsageOID.SERVER_AUTH in purposes
     if is_for_servers and any(isinstance(name, x509.DNSName | x509.IPAddress) for name in names):
-        return ""
+        return Subject("", end_ms)
     if uris := [name.value for name in names if isinstance(name, x509.UniformResourceIdentifier)]:
-        return uris[0] if len(uris) == 1 and URI_IDENTITY.fullmatch(uris[0]) else ""
-    return f"CN={common_names[0].value!s}" if len(common_names) == 1 else ""
+        return Subject(uris[0] if len(uris) == 1 and URI_IDENTITY.fullmatch(uris[0]) else "", end_ms)
+    return Subject(f"CN={common_names[0].value!s}" if len(common_names) == 1 else "", end_ms)

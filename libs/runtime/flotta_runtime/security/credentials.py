@@ -7,7 +7,7 @@ Invariants:
 - The first credential takes no permissions from callers without a token. They keep theirs until an operator changes
   those of `anonymous`.
 - A credential has its own permissions, and those granted to `anonymous`, but none of its implicit ones.
-- A certificate counts only for a caller without a token. One whose identity is not bound counts as `anonymous`.
+- A certificate counts only for a caller without a token. An unbound or expired one counts as `anonymous`.
 - A signed token can name only a credential that has no token of its own.
 - Once a credential exists, `holder` refuses an invalid token, even if anonymous callers have the permission.
 - If a process knows credentials, but no coordinator responds for `TRUSTED_MS`, `holder` rejects all callers, because it
@@ -30,7 +30,7 @@ from flotta_proto.flotta import access_pb2 as pb
 
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.config.texts import AUTHORIZATION_CHARS_MAX
-from flotta_runtime.security.client_certificates import CERTIFICATE_KEY, identity_of, is_certificate
+from flotta_runtime.security.client_certificates import CERTIFICATE_KEY, identity_of, is_certificate, subject_of
 
 TRUSTED_MS: Final = 3_600_000
 SILENT_MS: Final = 10_000  # after this time the operator is warned
@@ -235,7 +235,9 @@ class Credentials:
             entry = self._looked_up(presented, now_ms)
         holder, until_ms = entry
         if until_ms and now_ms >= until_ms:
-            raise Unauthenticated("the token has expired")
+            if not is_certificate(presented):
+                raise Unauthenticated("the token has expired")
+            holder, _ = self._looked_up(presented, now_ms)
         return holder
 
     def name_of(self, presented: str | None) -> str:
@@ -244,7 +246,7 @@ class Credentials:
         if presented is None:
             return ANONYMOUS if self.is_enforced else ""
         if is_certificate(presented):
-            return self._by_identity.get(identity_of(presented)) or self.name_of(None)
+            return self._by_identity.get(identity_of(presented, self._clock.wall_ms())) or self.name_of(None)
         if presented in self._known:
             return self._known[presented][0].name
         digest = digest_in(presented)
@@ -300,7 +302,11 @@ class Credentials:
 
     def _look_up(self, presented: str, now_ms: int) -> tuple[KnownCredential, int]:
         if is_certificate(presented):
-            return self._named(self._by_identity.get(identity_of(presented), ANONYMOUS)), 0
+            wall_ms = self._clock.wall_ms()
+            bound = self._by_identity.get(identity_of(presented, wall_ms))
+            if bound is None:
+                return self.anonymous, 0
+            return self._named(bound), now_ms + subject_of(presented).end_ms - wall_ms
         scheme, _, token = presented.partition(" ")
         token = token.strip()
         if scheme.lower() != "bearer" or not token:
