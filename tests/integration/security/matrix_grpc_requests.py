@@ -155,7 +155,8 @@ async def _jobs(cluster: MatrixCluster, method: str, kind: list[str], variant: s
     if method == "Commit" and "queue" not in variant:
         return {"jobs": [new_job], **await _cross_shard(cluster, *kind, only_reads=bool(variant))}
     protected_job = new_job | {"table": await cluster.table_with_dead_job(VALUE.decode())}
-    return {"job": protected_job} if method == "Enqueue" else {"jobs": [new_job, protected_job]}
+    jobs = [protected_job] if "one queue" in variant else [new_job, protected_job]
+    return {"job": protected_job} if method == "Enqueue" else {"jobs": jobs}
 
 
 async def _add_query(cluster: MatrixCluster, table: Fields, *, only_queries: bool) -> None:
