@@ -4,6 +4,8 @@ import pytest
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX
 from flotta_consensus.api import Unknown
+from flotta_gateway.cross_shard import counter_writers
+from flotta_gateway.cross_shard.attempt_driver import AttemptDriver
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
@@ -137,6 +139,75 @@ def test_blind_writes_in_opposite_orders_all_commit(node):
     node.cluster.wait(1_000)
     assert all(call.result().succeeded for call in calls)
     assert node.ask(pb.GET, 0, key=keys[0]).value == node.ask(pb.GET, key=keys[1]).value
+
+
+def begin_adds(node, *keys, home=0, timeout=5):
+    """The idempotency key selects the home, and leaves the first attempt to Python."""
+    txn = Txn(success=[{"bounded_add": {"key": key, "number": 1}} for key in keys])
+    return begin(node, txn, "CommitKeyed", timeout, idempotency_key=new_key(home).decode())
+
+
+@pytest.fixture
+def attempts(node, monkeypatch):
+    """Grows by one item with each attempt in Python."""
+    for home in (0, 1):  # the first use of a home takes an attempt of its own
+        begin_adds(node, new_key(1 - home), home=home)
+        node.cluster.wait(100)
+    made, run = [], AttemptDriver.run
+
+    def counted(driver, *arguments, **options):
+        made.append(driver)
+        return run(driver, *arguments, **options)
+
+    monkeypatch.setattr(AttemptDriver, "run", counted)
+    return made
+
+
+@pytest.mark.parametrize("homes", [(0,), (0, 1)], ids=["one home", "two homes"])
+def test_adds_to_hot_counters_take_one_attempt_each(node, attempts, homes):
+    keys = [new_key(0), new_key()]
+    calls = [begin_adds(node, *keys, home=homes[number % len(homes)]) for number in range(16)]
+    node.cluster.wait(1_000)
+    assert all(call.result().succeeded for call in calls)
+    assert (len(attempts), node.ask(pb.GET, key=keys[1]).value) == (16, b"16")
+
+
+def test_adds_beyond_the_bound_of_their_queue_still_commit(node, attempts, monkeypatch):
+    monkeypatch.setattr(counter_writers, "QUEUED_MAX", 2)
+    key = new_key()
+    calls = [begin_adds(node, key) for _ in range(8)]
+    node.cluster.wait(1_000)
+    assert all(call.result().succeeded for call in calls)
+    assert len(attempts) > 8 and node.ask(pb.GET, key=key).value == b"8"
+
+
+def test_turn_at_a_counter_expires(node, attempts):
+    key, attempt = new_key(), node.attempt()
+    node.prepare(attempt, puts(key))
+    calls = [begin_adds(node, key) for _ in range(2)]
+    counts = []
+    for _ in range(2):
+        node.cluster.wait(counter_writers.TURN_MS * 2 // 3)
+        counts.append(len(attempts))
+    node.finish(attempt)
+    node.cluster.wait(1_000)
+    assert counts == [1, 2] and all(call.result().succeeded for call in calls)
+
+
+@pytest.mark.parametrize(("locked_ms", "delay_ms"), [(0, 4_000), (3_000, 500)], ids=["new lock", "stuck lock"])
+def test_adds_behind_a_lasting_lock_free_their_other_counters(node, locked_ms, delay_ms):
+    locked, shared, attempt = new_key(), new_key(), node.attempt()
+    node.prepare(attempt, puts(locked))
+    node.cluster.wait(locked_ms)
+    blocked = [begin_adds(node, locked, shared, timeout=20) for _ in range(6)]
+    node.cluster.wait(20)
+    healthy = begin_adds(node, shared, timeout=20)
+    node.cluster.wait(delay_ms)
+    was_delayed = not healthy.done()
+    node.finish(attempt)
+    node.cluster.wait(3_000)
+    assert not was_delayed and all(call.result().succeeded for call in (healthy, *blocked))
+    assert node.ask(pb.GET, key=shared).value == b"7"
 
 
 def test_queued_commits_in_opposite_orders_do_not_deadlock(node):

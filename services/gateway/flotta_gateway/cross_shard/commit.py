@@ -47,6 +47,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_gateway.core.shared_commits import may_concern_one_row, sharing_obstacle
 from flotta_gateway.cross_shard.attempt_driver import AttemptDriver
 from flotta_gateway.cross_shard.circuit_breaker import CircuitBreaker
+from flotta_gateway.cross_shard.counter_writers import CounterQueues, CounterTurn
 from flotta_gateway.cross_shard.lock_waits import LockWaits, NextStep
 from flotta_gateway.cross_shard.part_calls import (
     failure_of_status,
@@ -98,6 +99,7 @@ class CrossShardCommits:
         self._limits = RequestLimits(value_bytes_max=value_bytes_max)
         self._fences: dict[int, int] = {}  # by group
         self._writers: RunningWriters = {}
+        self._counters: CounterQueues = {}
         # Only flows have a limit, so that attempts at a lost shard delay no others.
         self._attempts = AdmissionQueue(routing.clock)
 
@@ -120,7 +122,7 @@ class CrossShardCommits:
             request.retry_table_id = table_of(lost.shard_id)
         left_ms = max(0, deadline_ms - self._routing.clock.monotonic_ms())
         deadline_ms -= min(ANSWER_MS_MAX, left_ms * ANSWER_SHARE)
-        commit = _Commit(self._routing, self._scanner, self._jitter, self._fences, self._writers, request, deadline_ms)
+        commit = self._new_commit(request, deadline_ms)
         commit.attempts.in_doubt = lost is not None
         commit.is_counted = is_counted
         if locked_after_ms is not None and not request.shared_shards and not request.ticket:
@@ -142,7 +144,20 @@ class CrossShardCommits:
             raise RequestFailed(Failure(Fate.LOST, KvCode.TIMEOUT, text, shard_id=failure.shard_id)) from error
         finally:
             commit.turn.leave()
+            commit.counter_turn.leave()
             commit.reservations.release()
+
+    def _new_commit(self, request: CrossShardRequest, deadline_ms: float) -> _Commit:
+        return _Commit(
+            self._routing,
+            self._scanner,
+            self._jitter,
+            self._fences,
+            self._writers,
+            self._counters,
+            request,
+            deadline_ms,
+        )
 
     def _can_attempt(self, request: CrossShardRequest) -> bool:
         """Validate a request. False: a shared commit is in doubt, and has a value above this gateway's limit. A refusal
@@ -162,7 +177,7 @@ class CrossShardCommits:
         check_request(request, self._limits)
         if not request.ticket or not any(table.txn.success for table in request.tables):
             raise InvalidArgument("a reservation needs a ticket, and a step that writes")
-        commit = _Commit(self._routing, self._scanner, self._jitter, self._fences, self._writers, request, deadline_ms)
+        commit = self._new_commit(request, deadline_ms)
         try:
             return await commit.reserve()
         finally:
@@ -179,6 +194,7 @@ class _Commit:
         jitter: Callable[[], float],
         fences: dict[int, int],
         writers: RunningWriters,
+        counters: CounterQueues,
         request: CrossShardRequest,
         deadline_ms: float,
     ) -> None:
@@ -200,6 +216,7 @@ class _Commit:
         )
         self.reservations = Reservations(routing, self._sender, request, deadline_ms)
         self.turn = RangeTurn(writers, request)
+        self.counter_turn = CounterTurn(counters)
         self.waits = LockWaits(
             routing, scanner, self._sender, self.reservations, self.turn, jitter, request, deadline_ms
         )
@@ -217,10 +234,11 @@ class _Commit:
                 lost = None
             self._check_sharing(parts)
             needs_locks = not needs_no_locks(self._request)
-            if needs_locks and not await self._breaker.wait_until_up(parts):
+            if needs_locks and not await self._wait_until_ready(parts):
                 continue
             step = await self.waits.wait(parts, retries)
             if step is NextStep.RESTART:
+                self.counter_turn.leave()
                 continue
             if step is NextStep.ATTEMPT:
                 self.reservations.adopt(parts)
@@ -245,8 +263,20 @@ class _Commit:
                 self.reservations.ticket = 0  # it is released, so the next attempt waits for admission
                 self.waits.note_lock(int(self._routing.clock.monotonic_ms() - began_ms))
             elif retries or not verdict.fence or verdict.is_held:  # a raised fence alone needs no pause
+                self.counter_turn.leave()
                 await self._routing.pause(min(retries // 4, 3), self._deadline_ms, _CHANGING)
         raise AssertionError("only a verdict or an error ends the retries")
+
+    async def _wait_until_ready(self, parts: Sequence[ShardPart]) -> bool:
+        """Wait for the turn at the counters, unless others wait for this commit's reservations, and then for suspect
+        shards. Returns False if the request must be divided again."""
+        if not self.reservations.ticket and not self._breaker.has_suspect(parts):
+            left_ms = self._deadline_ms - self._routing.clock.monotonic_ms()
+            if await self.counter_turn.wait(parts, left_ms / 2):
+                self.waits.note_turn()
+        if self._breaker.has_suspect(parts):
+            self.counter_turn.leave()
+        return await self._breaker.wait_until_up(parts)
 
     def _check_retry(self, stale: Verdict) -> None:
         is_refused = stale.HasField("refusal")  # perhaps not for all rows: a full disk still takes deletes

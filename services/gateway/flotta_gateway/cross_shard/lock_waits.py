@@ -68,16 +68,22 @@ class LockWaits:
         self._request = request
         self._deadline_ms = deadline_ms
         self._attempt_ms = 0  # how long the last attempt took
+        self._must_queue = False
         self.locks_met = 0
 
     def note_lock(self, attempt_ms: int) -> None:
         """An attempt that took this long has met a lock or a reservation."""
         self.locks_met += 1
         self._attempt_ms = attempt_ms
+        self._must_queue = True
+
+    def note_turn(self) -> None:
+        """The commit has waited for its rivals (`counter_writers.py`), so a lock that it has met is probably gone."""
+        self._must_queue = False
 
     async def wait(self, parts: Sequence[ShardPart], retries: int) -> NextStep:
         """Wait until the next attempt is likely to pass."""
-        if not self.locks_met:
+        if not self._must_queue:
             return NextStep.CONFLICT if await self._loses_to_rival(parts) else NextStep.ATTEMPT
         has_reads = any(part.txn.compares or part.queries for part in parts)
         if has_reads:
