@@ -136,6 +136,8 @@ async def test_calls_stay_native_until_the_certificate_is_revoked(site):
     await until(is_native)
     await site.change("/app/unbind", identity=APP)
     await until_put_is("UNAUTHENTICATED", site.app)
+    with pytest.raises(grpc.aio.AioRpcError, match=f"the identity {APP}, which is bound to no credential"):
+        await stub.Get(GetRequest(key=b"k"))
     await site.change("/app/bind", identity=APP)
     await until_put_is("OK", site.app)
     (await site.web.delete("/admin/credentials/app")).raise_for_status()

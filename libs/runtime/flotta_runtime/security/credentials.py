@@ -20,6 +20,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
+from copy import copy
 from hashlib import sha256
 from typing import Final, NamedTuple, Self
 
@@ -57,7 +58,7 @@ class KnownCredential:
     """A credential and its permissions. `anonymous`: what was granted to all callers, which it has as well; None: it
     has only its own. `services`: the only gRPC services that the credential is for; None: all."""
 
-    __slots__ = ("_all", "_anonymous", "_permissions", "cluster", "is_limited", "limits", "name", "services")
+    __slots__ = ("_all", "_anonymous", "_hint", "_permissions", "cluster", "is_limited", "limits", "name", "services")
 
     def __init__(
         self,
@@ -76,6 +77,13 @@ class KnownCredential:
         self._all = permissions.get(ALL_TABLES, Right.NONE)
         self._permissions = permissions
         self._anonymous = anonymous
+        self._hint = ""
+
+    def for_unbound(self, identity: str) -> Self:
+        """The same permissions, with refusals that name the caller's certificate."""
+        holder = copy(self)
+        holder._hint = f"; the client's certificate has the identity {identity}, which is bound to no credential"
+        return holder
 
     def permission_on(self, table_id: str) -> int:
         """The permission on a table; on `ALL_TABLES`, the permission to create tables."""
@@ -112,7 +120,7 @@ class KnownCredential:
 
     def _refuse(self, what: str) -> None:
         if self.name == ANONYMOUS:
-            raise Unauthenticated(f"this needs a token that has {what}")
+            raise Unauthenticated(f"this needs a token that has {what}{self._hint}")
         raise PermissionDenied(f"credential {self.name} lacks {what}")
 
 
@@ -303,9 +311,12 @@ class Credentials:
     def _look_up(self, presented: str, now_ms: int) -> tuple[KnownCredential, int]:
         if is_certificate(presented):
             wall_ms = self._clock.wall_ms()
-            bound = self._by_identity.get(identity_of(presented, wall_ms))
-            if bound is None:
+            identity = identity_of(presented, wall_ms)
+            if not identity:
                 return self.anonymous, 0
+            bound = self._by_identity.get(identity)
+            if bound is None:
+                return self.anonymous.for_unbound(identity), 0
             return self._named(bound), now_ms + subject_of(presented).end_ms - wall_ms
         scheme, _, token = presented.partition(" ")
         token = token.strip()
