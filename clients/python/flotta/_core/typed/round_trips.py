@@ -61,7 +61,7 @@ def class_of(value: Any) -> Any:
 
 
 def first_change(before: Any, after: Any) -> Change | None:
-    kind: type = type(before)
+    kind: Any = type(before)
     if kind is type(after):  # shortcuts for the most common parts
         if kind in _SCALARS and before == after:
             return None
