@@ -1,9 +1,10 @@
 """Backups and archives keep the definitions of indexes, and restores build their entries."""
 
+import json
 from unittest import mock
 
 import pytest
-from flotta import DuplicateError, IndexField, InvalidArgumentError
+from flotta import BoundError, DuplicateError, IndexField, InvalidArgumentError
 from flotta_coordinator.core.indexes.index_reports import IndexReports
 
 from tests.harness.cluster.earlier_states import with_first_extraction
@@ -15,6 +16,9 @@ from tests.integration.backups.restore_times import (
     newest_change_ms,
     quickly,  # noqa: F401 - a fixture
 )
+
+DAY_MS = 86_400_000
+LATER_MS = 3_786_912_000_000
 
 
 async def test_restored_table_has_the_indexes_of_its_time(tmp_path):
@@ -71,3 +75,46 @@ async def test_restore_keeps_each_extraction_and_omits_a_build_that_may_fail(tmp
             assert await copy.index("second").count(3) == 3
             with pytest.raises(InvalidArgumentError, match="does not fit index 'second'"):
                 await copy.put("d", {"n": "3"})
+
+
+async def test_restored_ledger_has_its_counters_expiry_times_and_sums(tmp_path):
+    async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "b", of_admin=ARCHIVING) as cluster:
+        await cluster.create(1, 1)
+        await cluster.client.create_table("ledger", shards=2, default_ttl_ms=DAY_MS)
+        ledger = cluster.client.table("ledger")
+        await ledger.create_index("cents", [IndexField("cents", int)], strict=False)
+        await ledger.put("balance", "100", persist=True)
+        await archived(cluster)
+
+        async def charge(cents):
+            async def write(t):
+                t.add("balance", -cents, min=0)
+                t.add("charges", 1, max=10)
+                t.put(f"event:{cents}", json.dumps({"cents": cents}), expire_at=LATER_MS + cents)
+
+            await ledger.transact(write)
+
+        await charge(30)
+        with pytest.raises(BoundError):
+            await charge(71)
+        await charge(45)
+        charges_end_ms = (await ledger.get("charges")).expire_time_ms
+        until = named(await newest_change_ms(cluster, "ledger") + 1)
+        await done(cluster, "/admin/backups", directory="saved", tables=["ledger"])
+        await archived(cluster)
+        await charge(5)
+        await archived(cluster)
+
+        for name, more in {"saved": {}, "archive": {"until": until}}.items():
+            await done(cluster, "/admin/restores", directory=name, tables=["ledger"], names={"ledger": name}, **more)
+            copy = cluster.client.table(name)
+            assert {entry.key: (entry.value, entry.expire_time_ms) async for entry in copy.scan()} == {
+                b"balance": (b"25", 0),
+                b"charges": (b"2", charges_end_ms),
+                b"event:30": (b'{"cents": 30}', LATER_MS + 30),
+                b"event:45": (b'{"cents": 45}', LATER_MS + 45),
+            }
+            assert await copy.index("cents").sum("cents") == 75
+            await copy.put("new", "1")
+            new = await copy.get("new")
+            assert new.expire_time_ms - new.update_time_ms == DAY_MS
