@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 from flotta import InvalidArgumentError, PreconditionFailedError, Put, VersionMismatchError
@@ -14,6 +15,7 @@ from flotta_cluster.queue_rows import QUEUE_PREFIX
 from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
+from tests.harness.client.gateway_shell import Shell
 from tests.integration.transactions.transact_cluster import (  # noqa: F401 - fixtures
     ACROSS,
     ONE_SHARD,
@@ -181,6 +183,19 @@ def test_default_leaves_jobs_adapters_and_values_alone(client, served):
     rows = list(table.scan(QUEUE_PREFIX))
     assert rows
     assert [row.key for row in [*rows, *table.scan()] if row.expire_time_ms] == [b"row"]
+
+
+@pytest.mark.parametrize("name", ["rows.jsonl", "rows.csv"])
+def test_export_and_load_keep_rows_that_never_expire(events, served, tmp_path, name):
+    shell = Shell(SimpleNamespace(address=f"127.0.0.1:{served[1].gateway.port}"), tmp_path)
+    file = str(tmp_path / name)
+    events.put_many({"deleted": "1", "expiring": "1"}, persist=True)
+    shell.run("export", file, "--table", "events")
+    events.delete("deleted")
+    events.put("expiring", "1")
+    shell.run("load", file, "--table", "events")
+    shell.run("load", "-", "--table", "events", stdin=b"key,value,expire_time_ms\nempty,1,\n")
+    assert [ttl_of(events, key) for key in ("deleted", "expiring", "empty")] == [0, 0, DAY_MS]
 
 
 def test_retried_put_gets_its_first_outcome(client, events):

@@ -144,17 +144,17 @@ def _fields(names: list[str], cells: list[str], line: int) -> dict[str, str]:
     return fields
 
 
-def json_line(entry: Entry) -> str:
+def json_line(entry: Entry, write_never: bool) -> str:
     fields: dict[str, str | int] = {}
     for name, data in (("key", entry.key), ("value", entry.value)):
         text = _text_of(data)
         fields |= {f"{name}_base64": _base64(data)} if text is None else {name: text}
-    if entry.expire_time_ms:
+    if entry.expire_time_ms or write_never:
         fields["expire_time_ms"] = entry.expire_time_ms
     return json.dumps(fields, ensure_ascii=False) + "\n"
 
 
-def csv_line(entry: Entry) -> str:
+def csv_line(entry: Entry, write_never: bool) -> str:
     """A row below `CSV_HEADER`."""
     texts = []
     encoded = []
@@ -164,11 +164,12 @@ def csv_line(entry: Entry) -> str:
         plain = plain and not (is_key and COMMENT.match(text or ""))
         texts.append(_cell(text) if text is not None and plain else "")
         encoded.append("" if plain else _base64(data))
-    return ",".join([*texts, *encoded, str(entry.expire_time_ms or "")]) + "\n"
+    expiry = str(entry.expire_time_ms) if entry.expire_time_ms or write_never else ""
+    return ",".join([*texts, *encoded, expiry]) + "\n"
 
 
 CSV_HEADER = ",".join(_EXPORTED) + "\n"
-WRITERS: dict[str, tuple[str, Callable[[Entry], str], str]] = {
+WRITERS: dict[str, tuple[str, Callable[[Entry, bool], str], str]] = {
     "json": ("", json_line, '{"incomplete'),
     "csv": (CSV_HEADER, csv_line, '"incomplete'),
 }
@@ -176,13 +177,16 @@ WRITERS: dict[str, tuple[str, Callable[[Entry], str], str]] = {
 makes it invalid."""
 
 
-def write_rows(pages: Iterable[Page], file: BinaryIO, form: str, on_progress: Callable[[int], None]) -> int:
-    """Write all pages in a format of WRITERS. Returns the number of rows."""
+def write_rows(
+    pages: Iterable[Page], file: BinaryIO, form: str, on_progress: Callable[[int], None], write_never: bool
+) -> int:
+    """Write all pages in a format of WRITERS. Returns the number of rows. With `write_never`, a row that never expires
+    gets an `expire_time_ms` of 0, so that a load does not give it a default TTL."""
     begin, line, _ = WRITERS[form]
     rows = 0
     file.write(begin.encode("utf-8"))
     for page in pages:
-        file.write("".join(map(line, page.entries)).encode("utf-8"))
+        file.write("".join(line(entry, write_never) for entry in page.entries).encode("utf-8"))
         rows += len(page.entries)
         on_progress(rows)
     return rows

@@ -256,7 +256,7 @@ class Loading:
         elif self._on_conflict is OnConflict.REFUSE and rows:
             entries = self._retried(lambda: read_entries(self._table, rows, self._attempt_ms))
             for row, entry in zip(rows, entries, strict=True):
-                expiring = row if row.ends_ms(sent_ms) else replace(row, ttl_ms=self._default_ttl_ms)
+                expiring = row if row.persist or row.ends_ms(sent_ms) else replace(row, ttl_ms=self._default_ttl_ms)
                 if entry is None or not self._is_same(entry.value, row.value):
                     outcome.refused.append((row, "its key has a different value in the table; --replace overwrites it"))
                 elif extension := extension_of(expiring, entry, sent_ms, self._now_ms()):

@@ -72,7 +72,8 @@ class RowDigest:
 
 
 def content(row: Row) -> bytes:
-    """The content of a row in bytes. Two rows have the same bytes only if they are equal."""
+    """The content of a row in bytes. Two rows have the same bytes only if they are equal, apart from `persist`:
+    the journals of 0.10.0 have digests without it."""
     numbers = f"{len(row.key)} {len(row.value)} {row.ttl_ms} {row.expire_time_ms} "
     return numbers.encode("ascii") + row.key + row.value
 
@@ -133,7 +134,7 @@ def put_of(row: Row, reached: LoadCheckpoint, on_conflict: OnConflict) -> Put:
         request_id += ":new"
     if_version = None if on_conflict is OnConflict.REPLACE else 0
     ttl_ms = _ttl_ms(row, reached.sent_ms, reached.sent_ms)
-    return Put(row.key, row.value, ttl_ms, if_version=if_version, request_id=request_id)
+    return Put(row.key, row.value, ttl_ms, if_version=if_version, request_id=request_id, persist=row.persist)
 
 
 def late_put_of(
@@ -156,6 +157,7 @@ def late_put_of(
         _ttl_ms(row, reached.sent_ms, now_ms),
         if_version=0 if entry is None or on_conflict is not OnConflict.REPLACE else entry.version,
         request_id=f"{first.request_id}:{now_ms}",
+        persist=row.persist,
     )
 
 
@@ -164,7 +166,7 @@ def extension_of(row: Row, entry: Entry, sent_ms: int, now_ms: int) -> Put | Non
     ends_ms = row.ends_ms(sent_ms)
     if not entry.expire_time_ms or 0 < ends_ms <= max(entry.expire_time_ms, now_ms):
         return None
-    return Put(row.key, row.value, _ttl_ms(row, sent_ms, now_ms), if_version=entry.version)
+    return Put(row.key, row.value, _ttl_ms(row, sent_ms, now_ms), if_version=entry.version, persist=row.persist)
 
 
 def outlives(entry: Entry, row: Row, sent_ms: int) -> bool:

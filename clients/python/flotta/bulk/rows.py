@@ -30,11 +30,13 @@ class Row:
     ttl_ms: int = 0
     """Counts from the time of loading; 0: `expire_time_ms` counts."""
     expire_time_ms: int = 0
-    """Since 1970. If both are 0, the table's default TTL applies."""
+    """Since 1970. If both are 0, the table's default TTL applies, unless `persist` is set."""
+    persist: bool = False
+    """The file has an explicit 0 as the expiry, so the row never expires."""
     warnings: tuple[RowWarning, ...] = ()
 
     def ends_ms(self, now_ms: int) -> int:
-        """When the row expires if it is written now; 0: never."""
+        """When the row expires if it is written now; 0: the file gives it no end."""
         return now_ms + self.ttl_ms if self.ttl_ms else self.expire_time_ms
 
 
@@ -59,7 +61,9 @@ def row_of(fields: Mapping[str, object], line: int) -> Row:
     value = bytes_of(fields, "value", where)
     if len(value) > VALUE_BYTES_MAX:
         raise BadInput(f"line {line}: value has {len(value)} bytes; the limit is {VALUE_BYTES_MAX}")
-    return Row(line, key, value, ttl_ms, expire_time_ms)
+    has_expiry_field = any(fields.get(name) not in (None, "") for name in ("ttl_ms", "expire_time_ms"))
+    persist = has_expiry_field and not ttl_ms and not expire_time_ms
+    return Row(line, key, value, ttl_ms, expire_time_ms, persist)
 
 
 def checked_row(fields: Mapping[str, object], line: int, *, is_csv: bool) -> Row:

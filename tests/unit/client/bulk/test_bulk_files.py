@@ -55,7 +55,7 @@ def test_line_may_be_cut_anywhere(line_end: str, block_chars: int, monkeypatch: 
 def test_largest_row_fits_into_csv(byte: bytes) -> None:
     begin, line, _ = WRITERS["csv"]
     entry = Entry(byte * 1024, byte * (16 << 20), 1, 0, 0, 0)
-    assert pairs((begin + line(entry)).encode()) == [(entry.key, entry.value)]
+    assert pairs((begin + line(entry, False)).encode()) == [(entry.key, entry.value)]
 
 
 def test_escape_counts_as_two_bytes_towards_the_limit_of_a_line(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -124,7 +124,7 @@ def test_key_mangled_by_a_spreadsheet_is_rejected(key: str) -> None:
     assert rows_of(text, as_is=True)[1] == Row(3, key.encode(), b"tea")
     assert pairs(json.dumps({"key": key, "value": "tea"}).encode()) == [(key.encode(), b"tea")]
     begin, line, _ = WRITERS["csv"]
-    assert pairs((begin + line(Entry(key.encode(), b"tea", 1, 0, 0, 0))).encode()) == [(key.encode(), b"tea")]
+    assert pairs((begin + line(Entry(key.encode(), b"tea", 1, 0, 0, 0), False)).encode()) == [(key.encode(), b"tea")]
 
 
 @pytest.mark.parametrize(
@@ -253,10 +253,11 @@ EXPIRY_TIMES = st.just(0) | st.integers(LIKELY_EXPIRY_TIMES_MS.start, 1 << 45)
 
 
 @pytest.mark.parametrize("form", list(WRITERS))
-@given(rows=st.lists(st.tuples(BYTES.filter(bool), BYTES, EXPIRY_TIMES), max_size=5))
-def test_arbitrary_bytes_round_trip(form: str, rows: list[tuple[bytes, bytes, int]]) -> None:
+@given(rows=st.lists(st.tuples(BYTES.filter(bool), BYTES, EXPIRY_TIMES), max_size=5), write_never=st.booleans())
+def test_arbitrary_bytes_round_trip(form: str, rows: list[tuple[bytes, bytes, int]], write_never: bool) -> None:
     begin, line, unfinished = WRITERS[form]
-    text = begin + "".join(line(Entry(key, value, 1, 0, 0, ends)) for key, value, ends in rows)
+    text = begin + "".join(line(Entry(key, value, 1, 0, 0, ends), write_never) for key, value, ends in rows)
     assert [(row.key, row.value, row.expire_time_ms) for row in rows_of(text.encode())] == rows
+    assert [row.persist for row in rows_of(text.encode())] == [write_never and not ends for _, _, ends in rows]
     with pytest.raises(BadInput):
         rows_of((text + unfinished).encode())

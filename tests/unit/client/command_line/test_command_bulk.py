@@ -11,9 +11,12 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
+from flotta import Client, UnavailableError
 from flotta.bulk import journal, plan
+from flotta.bulk.rows import Row
 from flotta.command_line.commands.rows import export
 from flotta_proto.kvdb import gateway_pb2 as gw
 
@@ -50,6 +53,18 @@ def test_exported_rows_can_be_loaded(shell: Shell, gateway: FakeGateway, name: s
     assert json.loads(shell.run("load", name, "--json").stdout) == {"rows": 5, "before": 0, "expired": 0}
     assert {key: row.value for key, row in gateway.rows.items()} == ROWS
     assert [path.name for path in shell.folder.iterdir()] == [name]
+
+
+def test_export_writes_never_if_the_default_ttl_is_unknown(shell: Shell) -> None:
+    assert "expire_time_ms" not in shell.run("export").stdout
+    with mock.patch.object(Client, "tables", side_effect=UnavailableError("no coordinator")):
+        ended = shell.run("export")
+    assert [json.loads(line)["expire_time_ms"] for line in ended.stdout.splitlines()] == [0] * len(ROWS)
+    assert "default TTL cannot be read" in ended.stderr
+
+
+def test_digest_of_a_row_that_never_expires_is_that_of_earlier_journals() -> None:
+    assert plan.content(Row(1, b"k", b"v", persist=True)) == b"1 1 0 0 kv"
 
 
 def test_pipes(shell: Shell, gateway: FakeGateway) -> None:

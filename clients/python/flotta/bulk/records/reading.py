@@ -71,7 +71,7 @@ def read_keys_and_values(
     with closing(rows):
         with temporary_space():
             for batch in batches(read_rows(file, options.encoding, as_is=options.as_is)):
-                fields = [(row.line, row.key, row.value, row.ttl_ms, row.expire_time_ms) for row in batch]
+                fields = [(row.line, row.key, row.value, row.ttl_ms, row.expire_time_ms, row.persist) for row in batch]
                 rows.extend(*map(list, zip(*fields, strict=True)))
                 for row in batch:
                     for warning in row.warnings:

@@ -28,8 +28,8 @@ from flotta.bulk.records.writing import write_records
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.rows.scan import End, Prefix, Start
-from flotta.command_line.support import Exit, KeyRange, explained, fail, find, gateway_hint, key_range
-from flotta.errors import FlottaError
+from flotta.command_line.support import Exit, KeyRange, duration_ms, explained, fail, find, gateway_hint, key_range
+from flotta.errors import FlottaError, UnavailableError
 from flotta.models import Consistency, Entry, Page
 
 if TYPE_CHECKING:
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
 KEEP_OPEN_EVERY_MS: Final = SNAPSHOT_IDLE_MS // 6
 KEEP_OPEN_TIMEOUT_MS: Final = SNAPSHOT_IDLE_MS // 6
+LIST_TABLES_TIMEOUT_MS: Final = 10_000
 _INCOMPLETE: Final = "the export is incomplete; run it again"
 _Target = Annotated[Path, Argument(metavar="[FILE]", help="Output file. Default: standard output.")]
 
@@ -93,7 +94,8 @@ def export(
             warnings += summary.warnings
         else:
             exact = _warn_about_formulas(pages, warnings) if form == "csv" and not raw else pages
-            number = write_rows(exact, file, form, lambda reached: progress.update(f"{reached} rows"))
+            write_never = _may_have_default_ttl(client, table, duration_ms(timeout, "--timeout"), warnings)
+            number = write_rows(exact, file, form, lambda reached: progress.update(f"{reached} rows"), write_never)
     for text in warnings:
         print(f"flotta: warning: {printable(text)}", file=sys.stderr)
     if not is_stdout(target):
@@ -142,6 +144,16 @@ def _is_formula(data: bytes) -> bool:
         return bool(FORMULA.match(data.decode()))
     except UnicodeDecodeError:  # it is written in base64
         return False
+
+
+def _may_have_default_ttl(client: Client, table: str, timeout_ms: int, warnings: list[str]) -> bool:
+    """Only the coordinators know, and rows must be exportable while they are down."""
+    try:
+        tables = client.tables(timeout_ms=min(timeout_ms, LIST_TABLES_TIMEOUT_MS))
+    except UnavailableError:
+        warnings.append("the table's default TTL cannot be read, so rows that never expire have an expire_time_ms of 0")
+        return True
+    return any(info.name == table and info.default_ttl_ms for info in tables)
 
 
 def _has_tags(client: Client, table: str) -> bool:

@@ -92,7 +92,7 @@ def load(
     as a JSON object. The column types are printed, and a missing table is created.
 
     Without --key, the file is JSON Lines or CSV, as `flotta export` writes it. Each row needs key and value, or
-    key_base64 and value_base64 for binary data. ttl_ms or expire_time_ms is optional.
+    key_base64 and value_base64 for binary data. ttl_ms or expire_time_ms is optional; 0 means never.
 
     Rows that have already expired are skipped and counted. Rows without an expiry get the table's default TTL.
 
