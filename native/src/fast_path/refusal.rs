@@ -23,6 +23,7 @@ pub enum Rule {
     OnlyForFunctions,
     EmptyStep,
     UnorderedTarget,
+    OtherTarget,
     DigestSize,
     ReversedRange,
     ReversedBounds,

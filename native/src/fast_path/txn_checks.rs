@@ -142,7 +142,7 @@ fn read_compare(message: &[u8]) -> Checked<Item<'_>> {
     let [key, range_end, target, relation, value, version] =
         read_canonical(message, numbers, &[compare::RANGE_END])?;
     let (target, relation, value_bytes) = (target.number()?, relation.number()?, value.bytes()?.len());
-    version.number()?;
+    let version = version.number()?;
     Rule::UnknownValue.at_most("target", target, target::ROWS)?;
     Rule::UnknownValue.at_most("relation", relation, relation::LESS)?;
     let has_order = matches!(target, target::VALUE | target::VERSION);
@@ -153,6 +153,10 @@ fn read_compare(message: &[u8]) -> Checked<Item<'_>> {
         0,
     )?;
     let is_digest = target == target::ROWS;
+    // A caller who omits the target means more than EXISTS, so ignoring the operand would drop the condition.
+    let takes_value = is_digest || target == target::VALUE;
+    Rule::OtherTarget.require_with("value", takes_value || value_bytes == 0, target, 0)?;
+    Rule::OtherTarget.require_with("version", target == target::VERSION || version == 0, target, 0)?;
     Rule::DigestSize.require_with(
         "value",
         !is_digest || value_bytes == DIGEST_BYTES,

@@ -31,6 +31,7 @@ SENTENCES: Final = {
     "OnlyForFunctions": "{field} is only for functions",
     "EmptyStep": "{field} is empty, or of a kind that this release does not support",
     "UnorderedTarget": "{field} must be EQUAL or NOT_EQUAL for {size}, which has no order",
+    "OtherTarget": "{field} is set, but target is {size}; set target to VALUE or VERSION, and only that field",
     "DigestSize": "{field} has {size} bytes; a digest of rows has {limit}",
     "ReversedRange": "{field} comes after its range_end; the smaller key must come first",
     "ReversedBounds": "{field} is greater than its max",
@@ -102,7 +103,7 @@ class BrokenRule(NamedTuple):
         return kind(message, info)
 
     def _shown_size(self) -> int | str:
-        if self.rule == "UnorderedTarget":
+        if self.rule in ("UnorderedTarget", "OtherTarget"):
             return Compare.Target.DESCRIPTOR.values_by_number[self.size].name
         if self.rule == "UnknownValue" and self.size.bit_length() == _ENUM_BITS:
             return self.size - (1 << _ENUM_BITS)

@@ -159,6 +159,12 @@ def test_effects_of_a_step(step: Any, kind: int, makes_rows: bool, version: int)
             {"compares": [{"key": b"k", "relation": Compare.LESS}]},
             "txn.compares[0].relation must be EQUAL or NOT_EQUAL for EXISTS, which has no order",
         ),
+        ({"compares": [{"key": b"k", "version": 7}]}, "txn.compares[0].version is set, but target is EXISTS"),
+        ({"compares": [{"key": b"k", "value": b"v"}]}, "txn.compares[0].value is set, but target is EXISTS"),
+        (
+            {"compares": [{"key": b"k", "target": Compare.VERSION, "value": b"v"}]},
+            "txn.compares[0].value is set, but target is VERSION",
+        ),
         ({"compares": [{"key": b"k", "target": Compare.ROWS}]}, "txn.compares[0].value has 0 bytes; a digest of rows"),
         ({"failure": [{"get": {"key": b"b", "range_end": b"a"}}]}, "txn.failure[0].key comes after its range_end"),
         (
