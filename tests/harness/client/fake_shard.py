@@ -11,6 +11,7 @@ from typing import Any, cast
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.tables import AsyncTable
+from flotta._core.expiry import TABLE_DEFAULT
 from flotta._core.paging.pages import ScanReply
 from flotta._sync.calls import Calls
 from flotta._sync.scheduling.client_state import ClientState
@@ -88,6 +89,8 @@ class FakeShard:
 
 class _Connection(ClientState):
     """Hands each request to `send`, which blocks or is awaited, as the client's calls are."""
+
+    omitted_expiry = TABLE_DEFAULT
 
     def __init__(self, send: Callable[[Any], Any], backoff: Callable[[Any], Any]) -> None:
         self._send = send
