@@ -107,7 +107,6 @@ def load(
 
     Examples:
         flotta load trips.csv --table trips --key day,driver
-        flotta load trips.csv --table recent --key day,driver --expire-from day --ttl 90d --zone UTC
         flotta load users.csv --check
         flotta load users.csv --table users --if-absent
     """
