@@ -646,7 +646,7 @@ def expiry_times(random: Random, folder: Path) -> Recorded:
     for number in range(60):
         clock.now_ms += 50
         key = b"key-%d" % random.randrange(3)
-        until = {"key": key, "expire_at_ms": shard.stamp() + random.choice((-1, 0, 40, 300))}
+        until = {"key": key, "expire_at_ms": clock.now_ms - shard.behind_ms + random.choice((-1, 0, 40, 300))}
         step = random.choice(({"put_until": until}, {"touch_until": until}, {"bounded_add": until}))
         txn = wire.txn(shard.stamp(), 1, key, b"txn-%d" % number, Txn(success=[step]).SerializeToString(), version=3)
         options = (0, 0, False, True, *random.choice(((until["expire_at_ms"], False), (0, True))))

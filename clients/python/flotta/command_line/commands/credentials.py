@@ -171,7 +171,7 @@ def bind(service: Service, name: Name, identity: Identity) -> None:
     Clients whose certificate has this identity then need no token.
 
     Examples:
-        flotta credential bind billing spiffe://example.org/billing
+        flotta credential bind shop spiffe://example.org/shop
     """
     _print_result(service, service.ask("post", "credentials", name, "bind", body={"identity": identity}))
 
@@ -184,7 +184,7 @@ def unbind(service: Service, name: Name, identity: Identity) -> None:
     Their clients become anonymous shortly afterwards.
 
     Examples:
-        flotta credential unbind billing spiffe://example.org/billing
+        flotta credential unbind shop spiffe://example.org/shop
     """
     _print_result(service, service.ask("post", "credentials", name, "unbind", body={"identity": identity}))
 

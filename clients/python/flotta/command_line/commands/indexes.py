@@ -179,7 +179,7 @@ def scan(
     Examples:
         flotta index scan recent ann --reverse --limit 20
         flotta index scan recent --any-of ann --any-of bob
-        flotta index scan by_amount --sum cents --group-by customer
+        flotta index scan usage --sum cents --group-by meter
     """
     texts = values or []
     has_range = start is not None or end is not None or prefix is not None
