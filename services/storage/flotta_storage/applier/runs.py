@@ -29,9 +29,9 @@ from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.shard_state import ShardState, Stage, applier_of, decode_state, encode_state
 from flotta_storage.core.write_runs import WriteResults
 from flotta_storage.core.writes import EXTENDED_WRITE, WRITE, WriteKind, WriteResult, decode_write
-from flotta_storage.indexes.maintenance import entry_writes, first_obstacle, rows_of_part, rows_under
+from flotta_storage.indexes.maintenance import IndexedWrites, entry_writes, first_obstacle
 from flotta_storage.indexes.refusals import REFUSALS
-from flotta_storage.indexes.run_checks import all_fit, passes_unique, row_versions
+from flotta_storage.indexes.run_checks import all_fit, passes_unique, replaced_rows
 from flotta_storage.txns.rows_host import OutcomeFields, txn_outcome
 from flotta_storage.txns.txn_command import history_rows
 
@@ -52,13 +52,15 @@ def apply_run(view: View, kept: KeptRows, payloads: Sequence[bytes], revision: i
     if is_checked_alone or (catalog.unique and (_name_of(payloads[0]) != WRITE or _is_extended_write(payloads[0]))):
         payloads = payloads[:1]
     made = _apply(view, kept, payloads, revision, now_ms)
-    if is_checked_alone or not _cannot_object(cast(LiveView, view), kept, catalog, payloads, made):
+    written = _indexed_writes(catalog, made)
+    if is_checked_alone or not _cannot_object(cast(LiveView, view), kept, catalog, payloads, made, written):
         if len(made.results) > 1:
             made = _apply(view, kept, payloads[:1], revision, now_ms)
+            written = _indexed_writes(catalog, made)
         if (refused := _refusal(view, kept, payloads[0], revision, made)) is not None:
             return refused
     if catalog.indexes:
-        _add_index_entries(view, catalog, made)
+        _add_index_entries(view, catalog, made, written)
     return made
 
 
@@ -127,18 +129,25 @@ def _merge_note(state: ShardState, payload: bytes, result: WriteResult) -> bytes
     return encode_value([keys.data_key(write.key), guard])
 
 
+def _indexed_writes(catalog: IndexCatalog, made: BulkResult) -> IndexedWrites:
+    return IndexedWrites.of(catalog, dict.fromkeys(made.deletes) | dict(made.puts))
+
+
 def _cannot_object(
-    view: LiveView, kept: KeptRows, catalog: IndexCatalog, payloads: Sequence[bytes], made: BulkResult
+    view: LiveView,
+    kept: KeptRows,
+    catalog: IndexCatalog,
+    payloads: Sequence[bytes],
+    made: BulkResult,
+    written: IndexedWrites,
 ) -> bool:
     """Whether it is certain that no index objects to any entry of a run."""
     if not catalog.checking:
         return True
-    writes = dict.fromkeys(made.deletes) | dict(made.puts)
-    rows = rows_under(writes, keys.DATA_PREFIX)
     if catalog.unique:
-        return passes_unique(view, catalog, kept[keys.LEDGER_KEY], made, rows)
-    prepared = [row for _, part in rows_under(writes, keys.PART_PREFIX) for row in rows_of_part(part)]
-    return all_fit(catalog, [*row_versions(made, payloads[: len(made.results)], rows), *prepared])
+        return passes_unique(view, catalog, kept[keys.LEDGER_KEY], made, written.rows)
+    replaced = replaced_rows(made, payloads[: len(made.results)], written.rows)
+    return all_fit(catalog, written.entries + catalog.entries(replaced))
 
 
 def _refusal(view: View, kept: KeptRows, payload: bytes, revision: int, made: BulkResult) -> BulkResult | None:
@@ -158,10 +167,8 @@ def _refusal(view: View, kept: KeptRows, payload: bytes, revision: int, made: Bu
     return BulkResult(puts, deletes, [result], made.now_ms, notes=())
 
 
-def _add_index_entries(view: View, catalog: IndexCatalog, made: BulkResult) -> None:
-    writes = dict.fromkeys(made.deletes) | dict(made.puts)
-    rows = rows_under(writes, keys.DATA_PREFIX)
-    for entry, value in entry_writes(catalog, view.multi_get, rows, rows_under(writes, keys.PART_PREFIX)).items():
+def _add_index_entries(view: View, catalog: IndexCatalog, made: BulkResult, written: IndexedWrites) -> None:
+    for entry, value in entry_writes(catalog, view.multi_get, written).items():
         if value is None:
             made.deletes.append(entry)
         else:

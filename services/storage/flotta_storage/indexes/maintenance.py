@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from flotta_proto.flotta.cross_shard_pb2 import Part
 from flotta_replica.api import Command, Overlay, VectorHandler
@@ -31,6 +31,20 @@ from flotta_storage.merge.merge_target import MERGE
 
 Writes = Mapping[bytes, bytes | None]
 ReadRows = Callable[[Sequence[bytes]], list[bytes | None]]
+
+
+class IndexedWrites(NamedTuple):
+    """The writes that can change entries. Entries are the costly part, so checks and upkeep share them."""
+
+    rows: Rows
+    parts: Rows
+    entries: list[bytes]  # of the rows, and the pending ones of the parts
+
+    @classmethod
+    def of(cls, catalog: IndexCatalog, writes: Writes) -> IndexedWrites:
+        rows = rows_under(writes, keys.DATA_PREFIX)
+        parts = rows_under(writes, keys.PART_PREFIX)
+        return cls(rows, parts, catalog.entries(rows) + pending_entries(catalog, (part for _, part in parts)))
 
 
 def with_indexes(declared: LogCommand, handler: VectorHandler) -> VectorHandler:
@@ -81,10 +95,9 @@ def _apply_run(
     results = handler(layer, commands)
     if name in REFUSALS and (obstacle := first_obstacle(overlay, layer.written(), last.now_ms)):
         return [REFUSALS[name](overlay, last, obstacle)]
-    rows = rows_under(layer.written(), keys.DATA_PREFIX)
-    parts = rows_under(layer.written(), keys.PART_PREFIX)
+    written = IndexedWrites.of(catalog, layer.written())
     changed = []
-    if Effect.ADDS_UNCHECKED_ROWS in declared.effects and (rows or name == MERGE):
+    if Effect.ADDS_UNCHECKED_ROWS in declared.effects and (written.rows or name == MERGE):
         complete = (index for index in catalog.indexes if index.phase is not IndexPhase.FILLING)
         changed = [index.filled(index.checked_since) for index in complete]
     if cleared := [bounds for bounds in layer.cleared if bounds[0].startswith(keys.DATA_PREFIX)]:
@@ -93,21 +106,20 @@ def _apply_run(
             changed = [ShardIndex(spec) for spec in catalog.specs]
     if any(index not in catalog.indexes for index in changed):
         layer.put(keys.INDEXES_KEY, catalog.encode(changed))
-    layer.write(entry_writes(catalog, overlay.peek_many, rows, parts, is_cleared=bool(cleared)))
+    layer.write(entry_writes(catalog, overlay.peek_many, written, is_cleared=bool(cleared)))
     layer.merge_into(overlay)
     return results
 
 
-def entry_writes(catalog: IndexCatalog, read: ReadRows, rows: Rows, parts: Rows, *, is_cleared: bool = False) -> Writes:
+def entry_writes(catalog: IndexCatalog, read: ReadRows, written: IndexedWrites, *, is_cleared: bool = False) -> Writes:
     """The entries that change with these rows and parts. `read` returns the previous ones."""
+    rows, parts, new = written
     old = list[bytes]()
-    new = catalog.entries(rows)
     for start in range(0, len(rows), READ_AT_ONCE):
         row_keys = [row_key for row_key, _ in rows[start : start + READ_AT_ONCE]]
         old += catalog.entries(list(zip(row_keys, read(row_keys), strict=True)))
-    for part_key, part in parts:
+    for part_key, _ in parts:
         old += pending_entries(catalog, read([part_key]))
-        new += pending_entries(catalog, [part])
     writes: dict[bytes, bytes | None] = dict.fromkeys(old)
     has_old_entries = not is_cleared and all(index.phase is not IndexPhase.FILLING for index in catalog.indexes)
     for entry in new:

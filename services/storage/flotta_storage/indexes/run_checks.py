@@ -14,7 +14,7 @@ from flotta_replica.api import BulkResult, LiveView
 from flotta_replica.codec import HEAD, NAME_AT
 
 from flotta_storage.core import keys
-from flotta_storage.core.index_catalog import INVALID, POSITION_AT, IndexCatalog, Rows
+from flotta_storage.core.index_catalog import INVALID, IndexCatalog, Rows, entry_prefix
 from flotta_storage.core.ledger import decode_ledger
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.write_runs import WriteResults
@@ -29,17 +29,20 @@ def passes_unique(view: LiveView, catalog: IndexCatalog, ledger: bytes | None, m
     return is_uncontended(view, catalog.checking, rows, made.now_ms)
 
 
-def all_fit(catalog: IndexCatalog, rows: Rows) -> bool:
-    """The entries of invalid rows sort first."""
-    return not any(min(spec.entries(rows), default=b"").startswith(INVALID, POSITION_AT) for spec in catalog.checking)
+def all_fit(catalog: IndexCatalog, entries: Sequence[bytes]) -> bool:
+    """Whether no entry, pending or not, is that of a row which an index refuses as invalid."""
+    invalid = [entry_prefix(spec.id) + INVALID for spec in catalog.checking]
+    prefixes = (*invalid, *(keys.PENDING_ENTRY_PREFIX + prefix for prefix in invalid))
+    return not any(entry.startswith(prefixes) for entry in entries)
 
 
-def row_versions(made: BulkResult, payloads: Sequence[bytes], rows: Rows) -> Rows:
-    """Every row that an entry of the run has written. `rows`: the final ones."""
+def replaced_rows(made: BulkResult, payloads: Sequence[bytes], rows: Rows) -> Rows:
+    """At least those rows that the run has written and then replaced. `rows`: the final ones."""
     if made.notes is not None:
-        return [row for note in made.notes for row in note.rows]
+        final = dict(rows)
+        return [(key, row) for note in made.notes for key, row in note.rows if row != final.get(key)]
     if _has_distinct_keys(made, rows):
-        return rows
+        return []
     writes = (decode_write(payload[NAME_AT + HEAD.unpack_from(payload)[2] :]) for payload in payloads)
     return [(keys.data_key(write.key), encode_row(1, 1, 1, 0, write.value)) for write in writes if not write.delete]
 
