@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from flotta._async.calls import AsyncCalls
 from flotta._async.sessions import AsyncKeyCalls
+from flotta._core.expiry import TABLE_DEFAULT
 from flotta._core.request_ids import WriteIds
 from flotta.models import Entry
 from flotta_cluster.hashing import shard_index
@@ -30,6 +31,8 @@ METHODS = {pb.PutRequest: "Put", pb.GetRequest: "Get", pb.DeleteRequest: "Delete
 
 class Sdk:
     """The client that people use, on a machine whose clock is `off_ms` wrong, over the simulated network."""
+
+    omitted_expiry = TABLE_DEFAULT
 
     def __init__(self, cluster: CalmCluster, off_ms: int = 0) -> None:
         self._cluster = cluster
