@@ -112,6 +112,7 @@ class AttemptDriver:
         self.fingerprinted = request  # what the home knows retries by; it also has the idempotency key and answer
         self._request_id = request_id
         self._renewal: asyncio.TimerHandle | None = None
+        self._renewing: set[tuple[bytes, int]] = set()  # the attempt and group of each unanswered renewal
         self.in_doubt = False  # an attempt may have committed
         self.time_ms = 0  # of the home's last verdict
         self.duplicate: Failure | None = None  # set if only a unique index kept the last attempt from being prepared
@@ -169,8 +170,18 @@ class AttemptDriver:
     def _renew(self, attempt_id: bytes, parts: Sequence[ShardPart], is_due: bool = True) -> None:
         """Keep the shards from recovering a running attempt, unless it waits for a suspect."""
         if is_due and not self._breaker.has_suspect(parts):
-            self._sender.send(parts[1:], Operation(kind=RENEW_PART, value=attempt_id, ttl_ms=self._sender.grace_ms))
+            for part in parts[1:]:
+                self._renew_part(attempt_id, part)
         self._renewal = asyncio.get_running_loop().call_later(RENEW_EVERY_MS / 1000, self._renew, attempt_id, parts)
+
+    def _renew_part(self, attempt_id: bytes, part: ShardPart) -> None:
+        """A part has one renewal under way. More would only lengthen the queue that delays the attempt."""
+        renewal = attempt_id, part.group
+        if renewal in self._renewing:
+            return
+        self._renewing.add(renewal)
+        request = Operation(kind=RENEW_PART, value=attempt_id, ttl_ms=self._sender.grace_ms)
+        self._sender.send_each([(part, request)], lambda _: self._renewing.discard(renewal))
 
     async def _ask(
         self, attempt: _Attempt, until_ms: float = 0, *, holds_locks: bool = False, ticket: int = 0
