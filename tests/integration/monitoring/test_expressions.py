@@ -130,7 +130,8 @@ async def test_latency_panels_show_the_calls_of_the_sdk_without_long_polls(tmp_p
 
             async def methods_in(title: str) -> set[str]:
                 ((_, selector, _),) = selectors(panels[title]["targets"][0]["expr"])
-                series = await prometheus.value(re.sub(r"\$\w+", ".+", selector) + " > 0")
+                used = re.sub(r"\$\w+", ".+", selector) + " > 0"
+                series = await until(partial(prometheus.value, used))  # a scrape that times out leaves a gap
                 return {sample["metric"]["method"].rpartition(".")[2] for sample in series}
 
             assert await methods_in("Transaction and job latency, p99") == {"Transactions/Commit"}
