@@ -18,7 +18,7 @@ from flotta_proto.flotta import access_pb2 as access
 from flotta_proto.flotta.kv_pb2 import BatchResponse
 from flotta_proto.flotta.kv_tables_pb2 import GetAllRequest
 from flotta_proto.flotta.storage_pb2 import GET, READ_TXN, TXN, Operation, OperationFrame, Reply, ReplyFrame
-from flotta_proto.flotta.txn_pb2 import CommitRequest, CommitResponse, Txn
+from flotta_proto.flotta.txn_pb2 import CommitRequest, CommitResponse, Compare, Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.rpc.turn_service import NativeAttempt, TurnCall
 from flotta_runtime.security.credentials import digest_of
@@ -194,8 +194,9 @@ def some_commit(rng: random.Random) -> CommitRequest:
     for _ in range(rng.randrange(3)):
         target: Any = rarely(rng, rng.randrange(4), 4)
         relation: Any = rarely(rng, rng.randrange(2), 2, 3, 4)
-        value = bytes(rarely(rng, 16, 0, 15))
-        txn.compares.add(**some_range(rng), target=target, relation=relation, value=value, version=rng.randrange(2))
+        value = bytes(rarely(rng, 16 if target in (Compare.VALUE, Compare.ROWS) else 0, 0, 15))
+        version = rng.randrange(2) if target == Compare.VERSION else rarely(rng, 0, 1)
+        txn.compares.add(**some_range(rng), target=target, relation=relation, value=value, version=version)
     for steps in (txn.success, txn.failure):
         for _ in range(rng.randrange(3)):
             steps.add(**some_step(rng))
