@@ -80,7 +80,7 @@ class KnownCredential:
         self._hint = ""
 
     def for_unbound(self, identity: str) -> Self:
-        """The same permissions, with refusals that name the caller's certificate."""
+        """A copy of these permissions, whose refusals name the caller's certificate."""
         holder = copy(self)
         holder._hint = f"; the client's certificate has the identity {identity}, which is bound to no credential"
         return holder

@@ -36,7 +36,7 @@ class _Add(NamedTuple):
 
 
 CounterQueues = dict[_Add, dict[asyncio.Event, None]]
-"""Those of a gateway, in arrival order. Each event is set when its commit leaves. No queue is empty."""
+"""A gateway's commits by counter, in arrival order. Each event is set when its commit leaves. No queue is empty."""
 
 
 class CounterTurn:

@@ -38,7 +38,7 @@ class _Writer:
 
 
 RunningWriters = dict[_Range, _Writer]
-"""Those of a gateway."""
+"""A gateway's running commits, by the range that they query and write."""
 
 
 class RangeTurn:

@@ -1,1 +1,1 @@
-"""What a machine issues to the clients of its cluster."""
+"""Credentials that a machine issues to the clients of its cluster."""

@@ -37,7 +37,7 @@ class ReadLane(ShardView):
         return 0 if self._stamp_ms is None else self._stamp_ms(self.replica)
 
     def for_weak_reads(self, *, passes_locks: bool) -> ReadLane:
-        """The same state, in which group time alone expires rows."""
+        """A lane with this one's state, in which group time alone expires rows."""
         if passes_locks not in self._weak_lanes:
             view = ShardView(self.replica, self.state, None, self.checks_locks and not passes_locks)
             self._weak_lanes[passes_locks] = ReadLane(view, None)

@@ -58,7 +58,7 @@ def counted_rows(result: int | dict[Any, int]) -> int:
 def groups_of(
     index: IndexDefinition, request: SumRequest, matches: Iterable[Sequence[bytes]]
 ) -> list[SumResponse.Group]:
-    """What the cluster would answer for these entries of a transaction. Each has a position for each matching item."""
+    """Total a transaction's entries as the cluster would. Each has a position for each matching item."""
     with client_errors():
         fields = totalled_fields(index, request)
         totals = Totals(fields)
