@@ -73,9 +73,11 @@ async def until_known(
     proves_nothing: Callable[[Any], bool] | None = None,
     retry_fields: bytes = b"",
     waits: bool = False,
+    keeps_id: bool = False,
 ) -> Any:
     """Send a request until its outcome is known, as far as time and the rules for retries allow. `proves_nothing`
-    recognizes further responses that leave an earlier attempt in doubt: `attempts.in_doubt` stays set after those."""
+    recognizes further responses that leave an earlier attempt in doubt: `attempts.in_doubt` stays set after those.
+    `keeps_id`: the request has a caller's id, which is never replaced."""
     ids = calls.ids
     if writes and ids is not None and not request.ctx.request_id:
         request.ctx.request_id = ids.new()
@@ -90,7 +92,9 @@ async def until_known(
             attempts.pause_at_least(response.status.retry_after_ms)
             if await cluster.backoff(attempts):
                 continue
-        if ids is None or not renewed_id(ids, request, response, attempts):
+        if ids is not None and keeps_id:
+            ids.heard(response)
+        if ids is None or keeps_id or not renewed_id(ids, request, response, attempts):
             break
     if attempts.in_doubt and writes:
         raise_in_doubt(response)
