@@ -50,7 +50,7 @@ format: build ## format all sources
 docs: build ## generate the reference pages and the Helm values schema
 	$(PYTHON) scripts/gen_config_docs.py
 	$(PYTHON) scripts/gen_command_docs.py
-	$(PYTHON) scripts/gen_api_docs.py
+	$(PYTHON) -m scripts.gen_api_docs
 	$(PYTHON) scripts/gen_metrics_docs.py
 	$(PYTHON) scripts/gen_findings_docs.py
 	$(PYTHON) scripts/gen_route_docs.py

@@ -150,7 +150,7 @@ class TableInfo:
     tags: bool = False
     """Whether hash tags are enabled: the part of a key between `{` and `}` determines its shard."""
     replicas_now: int = 0
-    """The lowest current replica count of any shard; 0 if the cluster's release does not report it."""
+    """The lowest current replica count of any shard."""
     mirror: bool = False
     """Whether the table mirrors a table in another cluster. Writes go to that source table."""
     grow: bool = False
@@ -219,7 +219,7 @@ class LockInfo:
 
     held_by: tuple[str, ...]
     """Each holder's credential, with its host and process if the client reports them, such as `billing at web-3:4711`.
-    Lists at most 100 holders, and may be empty during a cluster upgrade."""
+    Lists at most 100 holders."""
     holders: int
     """The number of holders; 0 if the lock is free."""
     waiting: int

@@ -34,7 +34,7 @@ TESTED_ELSEWHERE = (
 )
 """Pages whose examples need a framework, other packages or files of their own."""
 SECTIONS_TESTED_ELSEWHERE = ("Backfill or migrate all existing rows",)
-SIGNATURES = "reference/*-reference.md"
+SIGNATURES = ("reference/*-reference.md", "reference/sdk-reference/*")
 EXPECTED = re.compile(r"^ *print\(.*\)  # (.*)", re.MULTILINE)
 MODULE = re.compile(r"into a module, here `(\w+)\.py`:\n\n```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
@@ -45,7 +45,7 @@ def code_of(text: str, language: str) -> str:
 
 def pages() -> list[Path]:
     with_code = [page for page in sorted(DOCS.rglob("*.md")) if code_of(page.read_text("utf-8"), "py(?:thon|con)")]
-    return [page for page in with_code if not any(map(page.match, (*TESTED_ELSEWHERE, SIGNATURES)))]
+    return [page for page in with_code if not any(map(page.match, (*TESTED_ELSEWHERE, *SIGNATURES)))]
 
 
 def write_functions(folder: Path) -> dict[str, str]:

@@ -8,7 +8,7 @@ import flotta.hooks
 import flotta.testing
 from flotta import primatomic
 
-from scripts.gen_api_docs import SDK
+from scripts.api_pages import SDK
 from tests.harness.queues.registrations import no_registrations
 from tests.integration.arguments.argument_table import USES
 from tests.integration.arguments.effects import Effect

@@ -7,6 +7,9 @@ import sys
 from pathlib import Path
 from types import ModuleType
 
+from scripts import gen_api_docs
+from scripts.api_pages import REFERENCES
+
 ROOT = Path(__file__).resolve().parents[3]
 
 
@@ -35,15 +38,15 @@ def test_the_grpc_reference_is_up_to_date() -> None:
 
 
 def test_the_api_references_are_up_to_date() -> None:
-    api = script("gen_api_docs")
-    for reference in api.REFERENCES:
-        assert (api.DOCS / reference.file).read_text("utf-8") == api.page(reference), "run `make docs`"
+    for reference in REFERENCES:
+        for page in reference.pages:
+            text = (gen_api_docs.FOLDER / page.file).read_text("utf-8")
+            assert text == gen_api_docs.render(reference, page), "run `make docs`"
 
 
 def test_every_public_name_is_in_a_reference() -> None:
-    api = script("gen_api_docs")
-    for reference in api.REFERENCES:
-        text = (api.DOCS / reference.file).read_text("utf-8")
-        for module in reference.modules:
-            names = importlib.import_module(module).__all__
-            assert [name for name in names if name not in text] == []
+    """A new name of `flotta` needs a page in scripts/api_pages.py."""
+    for reference in REFERENCES:
+        modules = {importlib.import_module(page.module) for page in reference.pages}
+        public = {name.removeprefix("Async") for module in modules for name in gen_api_docs.public_names(module)}
+        assert public == {name for page in reference.pages for name in gen_api_docs.names_on(page)}
