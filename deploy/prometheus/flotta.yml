@@ -427,7 +427,7 @@ groups:
         the clusters.
 
   # The ranges bridge a failover, after which the new leader has to count the jobs first.
-  # Consumers in a crash loop have leases but make no progress. Nodes of release 0.6 do not report progress.
+  # Consumers in a crash loop have leases but make no progress. Where that metric is missing, a lease suffices.
   - alert: FlottaQueueStalled
     expr: |-
       max by (namespace, flotta_cluster, table, queue)

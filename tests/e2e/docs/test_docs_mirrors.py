@@ -42,7 +42,7 @@ TABLES = ("default", "ns/flotta-locks", "orders")
 def reference_steps() -> list[Step]:
     """The reference's commands, which all run in Paris, with their output."""
     blocks = "".join(re.findall(r"(?ms)^```console\n(.*?)^```", REFERENCE.read_text("utf-8")))
-    return [Step(*command.split("\n", 1)) for command in blocks.split("paris$ ")[1:]]
+    return [Step(*command.split("\n", 1)) for command in blocks.split("mirror$ ")[1:]]
 
 
 def mirror_settings(folder: Path, site: Site) -> dict[str, Any]:
