@@ -100,7 +100,8 @@ class CatchUpWorld(ShardWorld):
                 raise SafetyViolation("a leader keeps a spill for a dead replica")
             node.start()
         elif self.case is Case.SMALL_DISK:
-            self._wait_for(lambda: self._starved() == [replica], "the report of the starved replica")
+            # A first voter that starts after the first compaction is starved too.
+            self._wait_for(lambda: self._starved() == self._behind(replica), "the report of the starved replicas")
             self._stop_clients()
         self._wait_for(lambda: replica in self.configurations.members(GROUP).voters, "the promotion")
         if node.driver.installing(GROUP):
@@ -129,6 +130,12 @@ class CatchUpWorld(ShardWorld):
     def _starved(self) -> list[int]:
         drivers = [node.driver for node in self.processes.values() if node.alive]
         return [replica for driver in drivers for replica in driver.starved_followers().get(GROUP, ())]
+
+    def _behind(self, newcomer: int) -> list[int]:
+        """The new replica, and those that lack an entry which another replica has compacted."""
+        statuses = self._statuses()
+        compacted = max(status.first_index for status in statuses) - 1
+        return sorted({newcomer, *(status.replica for status in statuses if status.last_index < compacted)})
 
     def _wait(self, duration_ms: int) -> None:
         scheduler = self.world.scheduler
