@@ -94,6 +94,16 @@ class LeaderSession:
         self.ended_sessions = EndedSessions()  # of the console, with those that are not logged yet
         self.ended = False
         self._wakers: dict[asyncio.Event, None] = {}  # in the order in which they came
+        self._heartbeat = asyncio.Event()  # set and replaced at each heartbeat of a storage node
+
+    def took_heartbeat(self) -> None:
+        """Call this once the session and the state have all that a node has reported."""
+        self._heartbeat.set()
+        self._heartbeat = asyncio.Event()
+
+    async def wait_for_heartbeat(self, timeout_ms: int) -> None:
+        """Return after the next heartbeat of any storage node, at the end of the session, or after the timeout."""
+        await is_set_within(self._heartbeat, timeout_ms)
 
     def wake_on_end(self, waker: asyncio.Event) -> None:
         """Set the event when the session ends, until `forget`."""
@@ -174,6 +184,7 @@ class LeaderSession:
 
     def end(self) -> None:
         self.ended = True
+        self._heartbeat.set()
         for waker in self._wakers:
             waker.set()
 

@@ -279,6 +279,7 @@ class Backend:
         self.manager.map_changed()
         self._write_drain.map_changed()
         self.heartbeats.map_changed()
+        self.duties.map_changed()
         self.indexes.wake()
         self._connect_to_members()
 

@@ -13,6 +13,7 @@ import asyncio
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
+from flotta_cluster.backoff import poll_pauses_s
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import NotFound, PreconditionFailed, ServiceError, Unavailable
 from flotta_proto.flotta import operator_pb2 as pb
@@ -145,6 +146,7 @@ class Compactions:
     async def _until_done(self, operation: RunningOperation, followed: _Followed) -> str:
         """Why the compaction failed; empty if it succeeded."""
         silences = 0
+        pauses_s = poll_pauses_s(LOOK_EVERY_S)
         failures: dict[str, str] = {}
         while True:
             orders = followed.orders
@@ -169,7 +171,7 @@ class Compactions:
             if silences >= SILENCES_MAX:
                 followed.is_over = True
                 return f"a node failed to respond {SILENCES_MAX} times in a row: {'; '.join(silent[:3])}"
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(LOOK_EVERY_S if silent else next(pauses_s))
 
     async def _ask(
         self, targets: Mapping[str, _Target], what: storage_pb2.CompactRequest.What.ValueType

@@ -134,6 +134,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         if request.indexes:
             for finished in session.indexes.finished_builds(self._member.store.state()):
                 await self._member.pipeline.submit(finished)
+        session.took_heartbeat()
         state = self._member.store.state()
         answer = session.exchange_disks(state, node.node_id, request.disk)
         answer.accepted = True

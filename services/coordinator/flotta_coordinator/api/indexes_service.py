@@ -48,7 +48,7 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
             while member.leadership.require().indexes.of_index(member.store.state(), table, index_id):
                 if time_left_ms(context) <= tables_service.ANSWER_MS:
                     raise Unfinished(f"{done.message}, but some shards still enforce it: retry to keep waiting")
-                await member.leadership.wait_turn(tables_service.LOOK_AGAIN_MS)
+                await member.leadership.require().wait_for_heartbeat(tables_service.LOOK_AGAIN_MS)
         return pb.ChangeIndexResponse(map_version=done.map_version)
 
     @at_leader(reads=True)
@@ -96,7 +96,7 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
         while command.strict and not self._is_enforced(table, index_id):
             if time_left_ms(context) <= tables_service.ANSWER_MS:
                 raise Unfinished(f"{done.message}, but some shards do not enforce that yet: retry to keep waiting")
-            await member.leadership.wait_turn(tables_service.LOOK_AGAIN_MS)
+            await member.leadership.require().wait_for_heartbeat(tables_service.LOOK_AGAIN_MS)
         return pb.ChangeIndexResponse(map_version=done.map_version)
 
     def _is_enforced(self, table: Table, index_id: int) -> bool:

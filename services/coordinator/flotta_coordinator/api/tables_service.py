@@ -210,7 +210,7 @@ async def _wait_for_all(
     while late := find_late():
         if member.clock.monotonic_ms() >= give_up_ms:
             raise Unfinished(f"{done.message}, but {name_some(late)} did not confirm it in time: retry to keep waiting")
-        await member.leadership.wait_turn(LOOK_AGAIN_MS)
+        await member.leadership.require().wait_for_heartbeat(LOOK_AGAIN_MS)
 
 
 async def wait_for_leaders(

@@ -35,10 +35,10 @@ from flotta_storage.replicas.stamps import NO_STAMP, upkeep_stamp_ms
 
 STEP_TIMEOUT_MS: Final = 2_000
 REVIEW_MS: Final = 3_000  # between looks at all shards, unless the map or a leader changes
-DEBOUNCE_MS: Final = 20  # many shards change their leaders together
+REVIEW_GAP_MS: Final = 20  # at least, because many shards change their leaders together
 PAUSE_MS: Final = 2
 SHORT_STEP_ROWS: Final = 192  # while the node serves requests, which wait for a step on every replica
-SHORT_STEPS_MS: Final = 1_000  # a node counts as idle after so long without a request
+SHORT_STEPS_MS: Final = 1_000  # after a request; then steps double until they have `STEP_ROWS`
 REST_FACTOR: Final = 3  # about half of a short step is its commit, so builds take an eighth of a serving node's time
 REST_MS_MAX: Final = 500
 LATE_MS: Final = 120_000  # from then on a build rests less, because inserts may be outrunning it
@@ -64,6 +64,7 @@ class IndexBuilder:
         self._map_version = 0  # of those options
         self._began_ms: dict[Replica, int] = {}  # when the present phase took its first step here
         self._short_steps_until_ms = 0
+        self._idle_step_rows = SHORT_STEP_ROWS
         self._stepped_index: dict[Replica, int] = {}  # the applied index after the last step
         self._outrun: set[Replica] = set()  # late builds, whose shard had more writes than a short step has rows
         self._obstacles: dict[Replica, str] = {}
@@ -92,11 +93,12 @@ class IndexBuilder:
         return reports
 
     async def run(self) -> None:
+        reviewed_ms = self._now_ms()
         while True:
-            await asyncio.sleep(DEBOUNCE_MS / 1000)
+            await asyncio.sleep(max(0, reviewed_ms + REVIEW_GAP_MS - self._now_ms()) / 1000)
             self._wake.clear()
             self._review()
-            until_ms = self._now_ms() + REVIEW_MS
+            reviewed_ms = self._now_ms()
             due = list(self._options)
             for replica in due:
                 self._count_invalid(replica)
@@ -106,7 +108,7 @@ class IndexBuilder:
                 due = [replica for replica, made in zip(due, progress, strict=True) if made is not None]
                 if not any(progress):
                     await wait_for_event(self._wake, (self._parts.settings.duties_ms if due else REVIEW_MS) / 1000)
-                if not due or self._wake.is_set() or self._now_ms() >= until_ms:
+                if not due or self._wake.is_set() or self._now_ms() >= reviewed_ms + REVIEW_MS:
                     break
 
     def _leads(self, replica: Replica) -> bool:
@@ -151,12 +153,13 @@ class IndexBuilder:
             self._log.info("indexes changed", shard=replica.shard_id, phases=phases)
             self._count_invalid(replica)
             self._began_ms.pop(replica, None)
-            self._keep_steps_short()  # until the node has proved to be idle
+            self._idle_step_rows = SHORT_STEP_ROWS  # until the node has proved to be idle
             self._on_change()
             return True
         await asyncio.sleep(PAUSE_MS / 1000)
         if self._requests(replica) > requests + 1:
-            self._keep_steps_short()
+            self._short_steps_until_ms = self._now_ms() + SHORT_STEPS_MS
+            self._idle_step_rows = SHORT_STEP_ROWS
             # An insert writes at least two rows, so a build that resumes by then outruns the inserts.
             rows = sum(index.rows for index in after) - sum(index.rows for index in before) or SHORT_STEP_ROWS
             is_late = began_ms - self._began_ms.setdefault(replica, began_ms) >= LATE_MS
@@ -164,6 +167,8 @@ class IndexBuilder:
             until_ms = self._now_ms() + min(REST_MS_MAX, REST_FACTOR * took_ms)
             while self._now_ms() < until_ms and replica.machine.rows_written < until_written:  # noqa: ASYNC110
                 await asyncio.sleep(REST_POLL_MS / 1000)
+        elif self._now_ms() >= self._short_steps_until_ms:
+            self._idle_step_rows = min(2 * self._idle_step_rows, STEP_ROWS)
         return True
 
     def _note_writes(self, replica: Replica) -> None:
@@ -177,13 +182,9 @@ class IndexBuilder:
         else:
             self._outrun.discard(replica)
 
-    def _keep_steps_short(self) -> None:
-        self._short_steps_until_ms = self._now_ms() + SHORT_STEPS_MS
-
     def _step_rows(self, replica: Replica) -> int:
         """Short steps would never reach the end of a shard that gets more rows between two of them."""
-        is_short = self._now_ms() < self._short_steps_until_ms and replica not in self._outrun
-        return SHORT_STEP_ROWS if is_short else STEP_ROWS
+        return STEP_ROWS if replica in self._outrun else self._idle_step_rows
 
     def _next_payload(self, replica: Replica) -> bytes | None:
         """Empty if the shard has to wait; None if it has nothing to do."""

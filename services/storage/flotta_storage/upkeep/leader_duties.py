@@ -2,8 +2,8 @@
 splits and merges the shard, and names its term for mirrors.
 
 A round looks only at shards that have changed, had something to do in the last round, or have a group time ahead of the
-clocks. Every tenth round looks at all, and so does each round while shards split or merge. `core/moves.py` decides
-about members.
+clocks. Every tenth round looks at all, and so does each round while shards split or merge. A shard whose record on the
+map changes is served at once, between rounds. `core/moves.py` decides about members.
 
 Invariants: a shard has one membership change at a time, with a deadline. Its outcome is never assumed: the next round
 looks at what was committed.
@@ -20,8 +20,9 @@ import flotta_native
 from flotta_consensus.api import Committed, ReadOutcome, ReadReady, Rejected, RoleChange, StateCorrupt, node_of
 from flotta_consensus.core.spill import SPILLED_SILENCE_MS_MAX
 from flotta_consensus.groups import Groups
+from flotta_consensus.tasks import wait_for_event
 from flotta_proto.flotta.storage_pb2 import CaughtUpRequest
-from flotta_runtime.beats import next_beat
+from flotta_runtime.beats import until_beat_s
 from flotta_runtime.logging import get_logger
 
 from flotta_storage.core.keys import NAMED_TERMS_KEY
@@ -85,6 +86,8 @@ class LeaderDuties:
         self._transferred_ms: dict[int, int] = {}
         self._logged_reasons: dict[int, str] = {}
         self._busy: set[int] = set()
+        self._changed: set[int] = set()  # led groups that were not served since their records on the map changed
+        self._wake = asyncio.Event()
         self._seen: dict[int, tuple[int, MappedShard | None]] = {}  # by group: applied index, and record on the map
         self._last_indexes: dict[int, tuple[int, int]] = {}  # by group: when a move saw which last index
         self._sweeps = SweepSchedule(self._may_switch_ids)
@@ -97,10 +100,20 @@ class LeaderDuties:
 
     async def run(self) -> None:
         """Run all rounds. A slow shard, such as one that has lost its quorum, delays no other."""
+        now_s = asyncio.get_running_loop().time
         async with asyncio.TaskGroup() as tasks:
             for number in count():
-                await next_beat(self._duties_ms / 1000)
-                self._run_round(number, tasks)
+                round_s = now_s() + until_beat_s(self._duties_ms / 1000)
+                while await wait_for_event(self._wake, round_s - now_s()):
+                    self._wake.clear()
+                    self._run_round(self._changed_replicas(), tasks)
+                self._run_round(self._due_replicas(number), tasks)
+
+    def map_changed(self) -> None:
+        """Serve the changed shards at once, because a caller may wait for them, as when it drops a table."""
+        self._changed.update(filter(self._host.is_leader, self._model.changed))
+        if self._changed:
+            self._wake.set()
 
     def role_changed(self, change: RoleChange) -> None:
         """A new leader of a mirror's source names its term without waiting for a round, because the mirror takes no
@@ -117,11 +130,11 @@ class LeaderDuties:
 
         self._host.read_barrier_with(replica.group, name_term, EXPIRE_TIMEOUT_MS)
 
-    def _run_round(self, number: int, tasks: asyncio.TaskGroup) -> None:
+    def _run_round(self, replicas: Iterable[Replica], tasks: asyncio.TaskGroup) -> None:
         """One round. It keeps no replica in a variable afterwards, because one may be removed."""
         clocks_ms = self._stamps.now_ms()
         now_ms = self._clock.monotonic_ms()
-        for replica in self._due_replicas(number):
+        for replica in replicas:
             stamp_ms = self._stamps.of(replica, clocks_ms)  # for followers, too: a new leader continues from it
             if replica.group in self._busy:
                 continue
@@ -157,6 +170,12 @@ class LeaderDuties:
         """Whether the shard is ready to store request ids by their time."""
         state = replica.state()
         return state is not None and not state.has_timed_ids and not replica.is_held_by_split()
+
+    def _changed_replicas(self) -> list[Replica]:
+        """The replicas to look at between rounds. A busy one stays changed until its work is done."""
+        groups = sorted(self._changed - self._busy)
+        self._changed.difference_update(groups)
+        return [replica for replica in map(self._replicas.of_group, groups) if replica is not None]
 
     def _due_replicas(self, number: int) -> list[Replica]:
         """The replicas to look at in this round. An idle node with a thousand replicas would spend most of its time on
@@ -198,15 +217,19 @@ class LeaderDuties:
         except StateCorrupt:
             self._log.info("rows cannot be read; the next leader will continue", shard=replica.shard_id)
         finally:
-            self._busy.discard(replica.group)
-            self._seen.pop(replica.group, None)  # look again in the next round
+            self._work_done(replica.group)
 
     async def _name_term(self, replica: Replica, payload: bytes) -> None:
         try:
             await self._host.propose(replica.group, payload, EXPIRE_TIMEOUT_MS)
         finally:
-            self._busy.discard(replica.group)
-            self._seen.pop(replica.group, None)  # look again in the next round
+            self._work_done(replica.group)
+
+    def _work_done(self, group: int) -> None:
+        self._busy.discard(group)
+        self._seen.pop(group, None)  # look again in the next round
+        if group in self._changed:
+            self._wake.set()
 
     def _first_epoch(self, replica: Replica) -> int:
         """The epoch with which a new shard has to begin, because an earlier shard had its name; 0: its epoch is right.

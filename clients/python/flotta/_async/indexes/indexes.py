@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, Generic, Literal, overload
 
+from flotta_cluster.backoff import poll_pauses_s
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.omitted import OMITTED
 from flotta_proto.flotta import indexes_pb2 as pb
@@ -34,7 +35,6 @@ from flotta._core.requests.attempts import Attempts
 from flotta.errors import DecodeError, DuplicateError, InvalidArgumentError, UnavailableError
 from flotta.models import Consistency, Duration, Entry, IndexField, IndexInfo, V
 
-POLL_S_MIN: Final = 0.02
 POLL_S_MAX: Final = 0.5
 STALL_S: Final = 300
 _OK: Final = Status.OK
@@ -340,7 +340,7 @@ class AsyncIndex(Generic[V]):
         self, on_progress: Callable[[IndexInfo], object] | None, timeout_ms: Duration | None
     ) -> pb.IndexStatus:
         deadline_s = self._calls.attempts(timeout_ms).deadline_s
-        pause_s = POLL_S_MIN
+        pauses_s = poll_pauses_s(POLL_S_MAX)
         previous = None
         while True:
             left_ms = None if timeout_ms is None else max(deadline_s - time.monotonic(), POLL_S_MAX) * 1000
@@ -362,8 +362,7 @@ class AsyncIndex(Generic[V]):
             if (left_s := deadline_s - time.monotonic()) <= 0:
                 progress = info.waits_for or f"{info.shards_ready} of {info.shards} shards are ready"
                 raise UnavailableError(f"index {self.name} is still being built: {progress}")
-            await Event().wait(min(pause_s, left_s))
-            pause_s = min(1.5 * pause_s, POLL_S_MAX)
+            await Event().wait(min(next(pauses_s), left_s))
 
     async def _check_call(self, operation: str, timeout_ms: Duration | None) -> None:
         if self._snapshot is None:

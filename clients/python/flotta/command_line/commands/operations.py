@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
+from flotta_cluster.backoff import poll_pauses_s
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from typer import Argument, Option
 
@@ -393,6 +394,7 @@ def answers(service: Service, *path: str) -> Iterator[Any]:
     """Ask the admin service again and again. Once it takes no request for longer than `SILENCE_S`, its error ends the
     command. Any other error does so at once."""
     heard_s = time.monotonic()
+    pauses_s = poll_pauses_s(POLL_S)
     while True:
         try:
             answer = service.api.get("admin", *path)
@@ -405,7 +407,7 @@ def answers(service: Service, *path: str) -> Iterator[Any]:
                 raise
         heard_s = time.monotonic()
         yield answer
-        time.sleep(POLL_S)
+        time.sleep(next(pauses_s))
 
 
 def _end(service: Service, number: int) -> None:

@@ -24,6 +24,7 @@ from flotta_backup.format import armada, files
 from flotta_backup.format.manifest import Manifest, ShardFile
 from flotta_backup.restore_plan import Target
 from flotta_backup.stores.store import reason
+from flotta_cluster.backoff import poll_pauses_s
 from flotta_cluster.cluster_limits import OUTCOME_CHARS_MAX
 from flotta_cluster.error_info import ErrorInfo, ErrorReason
 from flotta_cluster.errors import AlreadyExists, PreconditionFailed, ServiceError, Timeout, Unavailable
@@ -310,6 +311,7 @@ async def _led_shards(coordinators: CoordinatorClient, wanted: Sequence[Target])
     num_shards = sum(target.num_shards for target in wanted)
     least = num_shards + 1
     end = 0.0
+    pauses_s = poll_pauses_s(LOOK_EVERY_S)
     while True:
         state = await coordinators.state(all_tables=True)
         ids = {table.name: table.table_id for table in tables_of(state)}
@@ -328,4 +330,4 @@ async def _led_shards(coordinators: CoordinatorClient, wanted: Sequence[Target])
                 "shard is waiting for",
                 ErrorInfo(ErrorReason.NO_QUORUM),
             )
-        await asyncio.sleep(LOOK_EVERY_S)
+        await asyncio.sleep(next(pauses_s))
