@@ -193,7 +193,7 @@ def install_packages() -> None:
 
 def compile_bytecode() -> None:
     """Shortens the first start. A source with a syntax error is reported, but does not fail the build."""
-    run(PYTHON, "-c", "import fastapi, grpc.aio, jinja2, prometheus_client, structlog, typer, uvicorn")
+    run(PYTHON, "-c", "import click, fastapi, grpc.aio, jinja2, prometheus_client, structlog, uvicorn")
     subprocess.run([PYTHON, "-m", "compileall", "-q", "libs", "services", "clients/python"], cwd=ROOT, check=False)
 
 

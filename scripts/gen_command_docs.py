@@ -12,7 +12,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-import typer
 from flotta.cli import build
 from flotta.command_line.help_pages import Entry, arguments, default_of, description, option_entry, options, usage
 
@@ -31,7 +30,7 @@ and how a command finds its cluster.
 
 
 def page() -> str:
-    root: Any = typer.main.get_command(build())
+    root: Any = build()
     verbs = dict(_verbs(root, ""))
     counts = Counter(option_entry(one, with_default=False) for verb in verbs.values() for one in options(verb))
     shared = [option for option, count in counts.items() if count >= SHARED_MIN]
@@ -52,8 +51,8 @@ def page() -> str:
 
 def _index(root: Any) -> str:
     sections: dict[str, list[str]] = {}
-    for name, command in root.commands.items():
-        sections.setdefault(command.rich_help_panel, []).append(f"[`{name}`](#flotta-{name})")
+    for name in root.commands:
+        sections.setdefault(root.section_of(name), []).append(f"[`{name}`](#flotta-{name})")
     rows = [f"| {title} | {', '.join(links)} |" for title, links in sections.items()]
     return "\n".join(["| group | commands |", "|---|---|", *rows, ""])
 

@@ -14,7 +14,7 @@ environment="WINEPREFIX=$(printf %q "$cache/prefix") WINEDEBUG=-all WINEDLLOVERR
 install_python() {
     micromamba create --yes --quiet --platform win-64 --prefix "$cache/env" --channel conda-forge "python=$version"
     rm -rf "$cache/env/lib" # pip, in a Unix layout; it would collide with Lib
-    # pip evaluates markers for this system, so it would miss colorama, which typer and pytest need on Windows.
+    # pip evaluates markers for this system, so it would miss colorama, which pytest needs on Windows.
     python3 -m pip install --quiet --no-compile --no-warn-conflicts --root-user-action ignore --only-binary :all: --platform win_amd64 \
         --python-version "$version" --target "$cache/env/Lib/site-packages" \
         --requirement tests/integration/portable/requirements.txt --requirement <(echo "$dependencies") colorama opentelemetry-sdk

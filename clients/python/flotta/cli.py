@@ -7,6 +7,7 @@ request may have started), 5 outcome unknown, 6 other failure.
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 import sys
@@ -15,16 +16,16 @@ from typing import TYPE_CHECKING
 from flotta_runtime.process.program import RESOLVER, RESOLVER_VARIABLE
 
 if TYPE_CHECKING:
-    import typer
+    from flotta.command_line.help_pages import GroupWithHelp
 
-KEY_VERBS = ("put", "get", "del")  # the keys of `fast_parser.COMMANDS`
+KEY_VERBS = ("put", "get", "del")
 # An option has a letter after its dashes. A negative number, an item of a list and a certificate have none.
 _NO_OPTION = re.compile(r"--?[^a-zA-Z-].*|---.*", re.DOTALL)
 _SHOWN_CHARS = 40
 _ADDRESSES = ("--gateway", "--coordinators", "--admin")
 
 
-def build() -> typer.Typer:
+def build() -> GroupWithHelp:
     """The application with all installed commands."""
     from flotta.command_line import app
 
@@ -40,29 +41,45 @@ def main() -> None:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     os.environ.setdefault(RESOLVER_VARIABLE, RESOLVER)
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # the command itself explains failed handshakes
-    from flotta.command_line.output import set_up_streams
-
-    set_up_streams()
     words = sys.argv[1:]
     if words[:1] == ["help"]:
         words = [*words[1:], "--help"]
-    _check_places(words)
+    root = _prepare(words)
     try:
-        _run(words)
+        root(words)
     finally:
         sys.stdout.flush()
 
 
-def _run(words: list[str]) -> None:
-    if words and words[0] in KEY_VERBS:
-        _check_dashes(words)
-        from flotta.command_line import fast_parser
+def _prepare(words: list[str]) -> GroupWithHelp:
+    """Check the words, and import their command.
 
-        if fast_parser.run(words[0], words[1:]):
-            sys.exit(0)
-    from flotta.command_line import app
+    What imports create lives until the exit. So the garbage collector is paused meanwhile, and skips it afterwards.
+    """
+    gc.disable()
+    try:
+        from flotta.command_line.output import set_up_streams
 
-    app.build(words[0] if words and app.is_verb(words[0]) else "")(words)
+        set_up_streams()
+        _check_completion_script()
+        _check_places(words)
+        root = build()
+        if words and not words[0].startswith("-"):
+            root.commands.get(words[0])
+        if words and words[0] in KEY_VERBS:
+            _check_dashes(words)
+        return root
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+def _check_completion_script() -> None:
+    """The scripts of 0.10.0 and earlier send a request that click would ignore silently."""
+    if os.environ.get("_FLOTTA_COMPLETE", "").startswith("complete_"):
+        from flotta.command_line.support import Exit, fail
+
+        fail("the shell's completion script is out of date", Exit.USAGE, "run `flotta --install-completion`")
 
 
 def _check_places(words: list[str]) -> None:

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 from typing import Annotated
 
-import typer
+from flotta.command_line.declarations import Option
 from flotta.command_line.support import Exit, fail
 from flotta.local_cluster import DATA_DIR_DEFAULT, DATA_VARIABLE
 from flotta_runtime.process.program import how_to_install, wrong_native
@@ -19,13 +19,11 @@ SETTINGS_OF_FLAGS = ("data_dir", "host", "gateway_port", "admin_port", "regatta_
 def dev(
     data: Annotated[
         Path,
-        typer.Option(
-            "--data", metavar="DIR", envvar=DATA_VARIABLE, help="Data directory; created if it does not exist."
-        ),
+        Option("--data", metavar="DIR", envvar=DATA_VARIABLE, help="Data directory; created if it does not exist."),
     ] = Path(DATA_DIR_DEFAULT),
     host: Annotated[
         str,
-        typer.Option(
+        Option(
             "--host",
             metavar="IP",
             help="Address to listen on. 0.0.0.0, as in a container, opens all data to the network.",
@@ -33,19 +31,17 @@ def dev(
     ] = "127.0.0.1",
     gateway_port: Annotated[
         int,
-        typer.Option(
-            "--gateway-port", min=0, max=65535, metavar="PORT", help="Port of the gateway; 0 picks a free one."
-        ),
+        Option("--gateway-port", min=0, max=65535, metavar="PORT", help="Port of the gateway; 0 picks a free one."),
     ] = 7000,
     admin_port: Annotated[
         int,
-        typer.Option(
+        Option(
             "--admin-port", min=0, max=65535, metavar="PORT", help="Port of the HTTP admin API; 0 picks a free one."
         ),
     ] = 8089,
     regatta_port: Annotated[
         int,
-        typer.Option(
+        Option(
             "--regatta-port",
             min=0,
             max=65535,
@@ -55,11 +51,9 @@ def dev(
     ] = 8443,
     shards: Annotated[
         int,
-        typer.Option(
-            "--shards", min=1, max=1024, metavar="N", help="Number of shards (1 to 1024) for a new data directory."
-        ),
+        Option("--shards", min=1, max=1024, metavar="N", help="Number of shards (1 to 1024) for a new data directory."),
     ] = 8,
-    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Log service activity.")] = False,
+    verbose: Annotated[bool, Option("--verbose", "-v", help="Log service activity.")] = False,
 ) -> None:
     """Run a local development cluster.
 

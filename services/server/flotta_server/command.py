@@ -6,14 +6,15 @@ import json
 import os
 import re
 import sys
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar
 
-import typer
+import click
+from flotta.command_line.declarations import Argument, Option, command_settings
 from flotta.command_line.help_pages import CommandWithHelp, GroupWithHelp
 from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.local_cluster import DATA_VARIABLE, SERVER_DATA_DIR, SERVER_FILE
@@ -21,7 +22,6 @@ from flotta_cluster.errors import ServiceError
 from flotta_runtime.config.texts import expanded
 from flotta_runtime.errors import StartupError
 from flotta_runtime.process.program import server_parts
-from typer import Argument, Option
 
 if TYPE_CHECKING:
     from flotta_server.options import Options
@@ -43,23 +43,25 @@ class _ServerGroup(GroupWithHelp):
         if "list" not in self._commands:
             from flotta.command_line.commands import machines
 
-            remote = typer.Typer(rich_markup_mode=None)
-            remote.command("list", cls=CommandWithHelp)(machines.list_)
-            remote.command("retire", cls=CommandWithHelp)(machines.retire)
-            self._commands = {**typer.main.get_group(remote).commands, **self._commands}
+            functions: dict[str, Callable[..., None]] = {"list": machines.list_, "retire": machines.retire}
+            remote = {name: CommandWithHelp(name, **command_settings(function)) for name, function in functions.items()}
+            self._commands = remote | self._commands
         return self._commands
 
     @commands.setter
     def commands(self, commands: Any) -> None:
         self._commands = commands
 
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+    def add_command(self, cmd: click.Command, name: str | None = None) -> None:
+        self._commands[name or str(cmd.name)] = cmd
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """A unit or script with a wrong flag is a start that fails. At a terminal it is only a typing error."""
         data = _data_among(args)
         try:
             return super().parse_args(ctx, args)
-        except Exception as error:  # typer does not export the class of usage errors
-            if getattr(error, "exit_code", None) == Exit.USAGE and not os.isatty(0):
+        except click.UsageError as error:
+            if not os.isatty(0):
                 _report_failure(data, f"its command line has an unknown or invalid option{_option_of(error)}")
             raise
 
@@ -76,8 +78,6 @@ def _option_of(error: Exception) -> str:
     names = getattr(getattr(error, "param", None), "opts", None) or [getattr(error, "option_name", "")]
     return f" ({names[0]})" if re.fullmatch(r"--[a-z-]{1,40}", names[0]) else ""
 
-
-group = typer.Typer(cls=_ServerGroup)
 
 Json = Annotated[bool, Option("--json", help="Print JSON.")]
 Data = Annotated[str, Option("--data", metavar="DIR", envvar=DATA_VARIABLE, help="This machine's data directory.")]
@@ -125,9 +125,7 @@ LogFormat = Annotated[
 ]
 
 
-@group.callback(invoke_without_command=True)
 def server(
-    context: typer.Context,
     init: Init = False,
     join: Join = None,
     data: Data = DATA_DEFAULT,
@@ -157,6 +155,7 @@ def server(
         flotta server --init --host db1
         flotta server --join join-file --host db2
     """
+    context = click.get_current_context()
     if context.invoked_subcommand is not None:
         _refuse_flags_before_command(context)
         return
@@ -183,7 +182,10 @@ def server(
     _run_server(options)
 
 
-def _refuse_flags_before_command(context: typer.Context) -> None:
+group = _ServerGroup(invoke_without_command=True, **command_settings(server))
+
+
+def _refuse_flags_before_command(context: click.Context) -> None:
     sources = (context.get_parameter_source(name) for name in context.params)
     if any(source is not None and source.name == "COMMANDLINE" for source in sources):
         hint = f"to select a data directory for any command, set {DATA_VARIABLE}"
@@ -215,7 +217,7 @@ def _run_server(options: Options) -> None:
         asyncio.run(app.main(options))
 
 
-@group.command()
+@group.subcommand()
 def check(
     data: Data = DATA_DEFAULT, host: Host = None, port: Port = None, timeout: Timeout = "1m", json_: Json = False
 ) -> None:
@@ -234,10 +236,10 @@ def check(
         from flotta_server import inspection
     result = _run_within(timeout_ms, inspection.check(_path(data, "--data"), os.environ, host, port))
     print(inspection.check_json(result) if json_ else inspection.check_text(result))
-    raise typer.Exit(1 if result.problems else 0)
+    raise click.exceptions.Exit(1 if result.problems else 0)
 
 
-@group.command()
+@group.subcommand()
 def settings(data: Data = DATA_DEFAULT, timeout: Timeout = "1m", json_: Json = False) -> None:
     """Print this machine's effective settings.
 
@@ -253,7 +255,7 @@ def settings(data: Data = DATA_DEFAULT, timeout: Timeout = "1m", json_: Json = F
     print(inspection.settings_json(effective) if json_ else inspection.settings_text(effective))
 
 
-@group.command()
+@group.subcommand()
 def rotate(
     step: Annotated[Step, Argument(metavar="STEP", help="create, trust, switch or finish.")],
     secrets: Annotated[str | None, Option(metavar="FILE", help="The new secrets, for `create` and `trust`.")] = None,
@@ -298,7 +300,7 @@ def rotate(
     print(json.dumps({"host": rotation.host, "step": step, "message": message}, indent=2) if json_ else message)
 
 
-@group.command()
+@group.subcommand()
 def certificate(
     name: Annotated[str, Argument(metavar="NAME", help="The credential.")],
     out: Annotated[str, Option("--out", metavar="FILE", help="A new file for the certificate and its key.")],

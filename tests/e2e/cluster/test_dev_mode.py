@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 from flotta import AsyncClient, Client
 from flotta.local_cluster import look
 from flotta_coordinator.settings import CoordinatorSettings
@@ -25,7 +26,6 @@ from flotta_dev.settings import DevSettings
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.errors import RestartNeeded, StartupError
 from flotta_runtime.process.tasks import TaskFailed
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.cluster.dev_process import Dev, dev

@@ -6,8 +6,8 @@ import re
 import shlex
 
 import pytest
+from click.testing import CliRunner
 from flotta import Client, IndexField
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.waiting import wait_until

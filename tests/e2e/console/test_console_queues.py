@@ -9,10 +9,10 @@ from contextlib import ExitStack
 
 import httpx
 import pytest
+from click.testing import CliRunner
 from flotta import Client, QueueStats, UnavailableError
 from flotta.command_line.commands.jobs.queue_search import find_queues
 from flotta.command_line.support import Exit
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.waiting import wait_until

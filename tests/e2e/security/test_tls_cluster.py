@@ -16,11 +16,11 @@ from pathlib import Path
 import grpc
 import grpc.aio
 import pytest
+from click.testing import CliRunner
 from flotta import AsyncClient, InvalidArgumentError, UnavailableError
 from flotta_cluster.tables.first_shards import live_nodes
 from flotta_proto.kvdb import gateway_pb2
 from flotta_runtime.tls.process_tls import Tls, TlsFiles
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.cluster.load import PATIENT_S, Load, acks_grow, under_load

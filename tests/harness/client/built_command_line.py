@@ -12,12 +12,9 @@ from typing import Any
 from unittest import mock
 
 import pytest
-import typer.main
-import typer.testing
 from flotta import cli
 
 command_line: Any = cache(cli.build)
-vars(typer.testing)["_get_command"] = cache(typer.main.get_command)  # what a runner builds from it, at every call
 
 
 def run_main(words: Sequence[str], environment: Mapping[str, str]) -> tuple[object, bytes, bytes]:

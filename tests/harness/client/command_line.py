@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.cluster.process_cluster import ProcessCluster

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.client.fake_gateway import FakeGateway

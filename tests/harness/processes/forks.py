@@ -52,7 +52,7 @@ EXECUTABLES = {
 }
 COMMANDS = (
     *("encodings.idna", "importlib.metadata", "pydantic.main", "pydantic.type_adapter", "pydantic.types", "zoneinfo"),
-    *("flotta.cli", "flotta.command_line.fast_parser", "flotta._async.client", "flotta._sync.client"),
+    *("flotta.cli", "flotta.command_line.commands.rows.key_commands", "flotta._async.client", "flotta._sync.client"),
     *sorted({f"flotta.command_line.commands.{place.partition('.')[0]}" for place in VERBS.values()}),
 )
 SERVICES = (

@@ -7,8 +7,8 @@ import json
 import os
 
 import pytest
+from click.testing import CliRunner
 from flotta import AsyncClient, PreconditionFailedError
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.cluster.whole_cluster import KEY, running

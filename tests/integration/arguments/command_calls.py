@@ -5,9 +5,8 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-import typer.main
+from click.testing import CliRunner
 from flotta.command_line.support import token_text
-from typer.testing import CliRunner
 
 from scripts.gen_command_docs import _verbs
 from tests.harness.client.built_command_line import command_line
@@ -35,7 +34,7 @@ def parse_row(site, row):
 @cache
 def commands():
     """The arguments of each command that take a value."""
-    root = typer.main.get_command(command_line())
+    root = command_line()
     verbs = {"--- nodes": root} | {name.strip(): verb for name, verb in _verbs(root, " ")}
     return {name: [one for one in verb.params if not getattr(one, "is_flag", False)] for name, verb in verbs.items()}
 

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from click.testing import CliRunner
 from flotta_backup.pitr.coverage import ROLLED_BACK
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.cluster.whole_cluster import KEY, WholeCluster

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 from flotta import Client, PermissionDeniedError, Schedule
 from flotta.command_line.scratch_cluster import RESERVE_BYTES, ScratchCluster
 from flotta.local_cluster import look
@@ -23,7 +24,6 @@ from flotta_runtime.process import disk_watch
 from flotta_runtime.process.disk_space import DiskSpace
 from flotta_storage.queues.ticker import ROUND_MS
 from flotta_storage.settings import StorageSettings
-from typer.testing import CliRunner
 
 from tests.harness.backups.made_archive import MadeArchive, MadeTable
 from tests.harness.client.built_command_line import command_line

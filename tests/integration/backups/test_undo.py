@@ -9,6 +9,7 @@ from dataclasses import replace
 from unittest import mock
 
 import pytest
+from click.testing import CliRunner
 from flotta import Client, IndexField, VersionMismatchError
 from flotta.bulk import undoing
 from flotta.bulk.undo_plan import Restore
@@ -19,7 +20,6 @@ from flotta_admin.backups.restoring.archive_restore import RestoreAsOf
 from flotta_backup.expired_rows import ExpiredRows
 from flotta_cluster.errors import PreconditionFailed
 from flotta_coordinator import wire
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.cluster.held_upgrades import held_cluster

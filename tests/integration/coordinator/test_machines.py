@@ -6,18 +6,19 @@ import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
+import click
 import pytest
-import typer
+from click.testing import CliRunner
 from flotta import AsyncClient
 from flotta.command_line.commands import machines as machine_commands
 from flotta.command_line.commands import tables
+from flotta.command_line.declarations import command_settings
 from flotta.command_line.overview import Guesses, gather
 from flotta_cluster.error_info import ErrorReason
 from flotta_proto.flotta.machines_pb2 import ProbeAddressRequest
 from flotta_proto.flotta.machines_pb2_grpc import MachinesStub
 from flotta_runtime.errors import DirectoryGivenUp
 from grpc.aio import AioRpcError
-from typer.testing import CliRunner
 
 from scripts.free_ports import free_address
 from tests.harness.cluster.whole_cluster import KEY
@@ -52,8 +53,7 @@ async def machines(tmp_path, monkeypatch):
 
 
 async def run(machine, command, *words):
-    app = typer.Typer()
-    app.command()(command)
+    app = click.Command(command.__name__, **command_settings(command))
     words = [*words, "--admin", f"http://127.0.0.1:{machine.admin.port}"]
     return await asyncio.to_thread(CliRunner().invoke, app, words, env={"FLOTTA_ADMIN_API_KEY": KEY})
 

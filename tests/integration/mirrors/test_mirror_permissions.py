@@ -7,9 +7,9 @@ import re
 import shlex
 
 import pytest
+from click.testing import CliRunner
 from flotta import AsyncClient, PermissionDeniedError
 from flotta_gateway.faces.flotta.sources.service import SourcesService
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.cluster.earlier_states import limit_no_mirrors

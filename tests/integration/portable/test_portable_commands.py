@@ -53,7 +53,7 @@ def test_redirected_text_is_utf8_with_line_feeds(flotta, gateway):
 
 
 def test_arguments_are_not_expanded(flotta, gateway):
-    flotta("put", "--timeout=1m", "*", "~/%PATH%")  # with `=`, typer parses it
+    flotta("put", "--timeout=1m", "*", "~/%PATH%")
     assert gateway.rows == {b"*": b"~/%PATH%"}
 
 

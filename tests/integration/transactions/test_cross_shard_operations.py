@@ -4,9 +4,9 @@ import asyncio
 import os
 
 import pytest
+from click.testing import CliRunner
 from flotta import OutcomeUnknownError, UnavailableError
 from flotta_gateway.cross_shard.attempt_driver import AttemptDriver
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.cluster.whole_cluster import KEY, WholeCluster

@@ -7,12 +7,12 @@ from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
 import pytest
+from click.testing import CliRunner
 from flotta import InvalidArgumentError, PreconditionFailedError, Put, VersionMismatchError
 from flotta.bulk.plan import SAME_EXPIRY_MS
 from flotta.contrib._tables import SharedTable
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.queue_rows import QUEUE_PREFIX
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.client.gateway_shell import Shell

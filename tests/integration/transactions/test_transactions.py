@@ -12,8 +12,8 @@ from pathlib import Path
 
 import flotta
 import pytest
+from click.testing import CliRunner
 from flotta import Client, Transaction, outside_transaction
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.cluster.whole_cluster import WholeCluster, running_in_thread

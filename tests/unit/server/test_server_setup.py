@@ -14,6 +14,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from click.testing import CliRunner
 from flotta.local_cluster import SERVER_KEYRING, publish
 from flotta_backup.stores.store import StoredFile
 from flotta_proto.flotta.machines_pb2 import Machine as Listed
@@ -31,7 +32,6 @@ from flotta_server.options import Options, new_machine, updated_machine
 from flotta_server.records import CertificateFiles, JoinFile, Keyring, Machine
 from flotta_server.service_settings import ServiceSettings
 from flotta_server.start_check import check_start
-from typer.testing import CliRunner
 
 from scripts.free_ports import free_base_port
 

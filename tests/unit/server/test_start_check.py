@@ -15,6 +15,7 @@ from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from click.testing import CliRunner
 from flotta.local_cluster import publish
 from flotta_consensus.levels import LEVEL
 from flotta_proto.flotta.gateways_pb2 import ProcessReport
@@ -32,7 +33,6 @@ from flotta_server.options import Options, new_machine, updated_machine
 from flotta_server.records import Archive, Keyring, Machine
 from flotta_server.service_settings import ServiceSettings
 from flotta_server.supervisor import Supervisor
-from typer.testing import CliRunner
 
 from scripts.free_ports import free_base_port
 from tests.harness.waiting import until

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
+from functools import cached_property
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
+import click
 from flotta_runtime.process.program import how_to_install
 from flotta_runtime.tls.tls_files import TlsFiles
-from typer import Option
 
+from flotta.command_line.declarations import Option, command_settings
 from flotta.command_line.endpoints import Flags
 from flotta.command_line.help_pages import CommandWithHelp, GroupWithHelp, page
 from flotta.command_line.support import ROOT_FLAGS, Exit, fail
@@ -41,9 +42,9 @@ ConfigFile = Annotated[
 COMMAND_GROUP = "flotta.commands"
 SECTIONS = {
     "Data": {
-        "put": "rows.keys.put",
-        "get": "rows.keys.get",
-        "del": "rows.keys.delete",
+        "put": "rows.key_commands.put",
+        "get": "rows.key_commands.get",
+        "del": "rows.key_commands.delete",
         "scan": "rows.scan.scan",
         "watch": "rows.watch_keys.watch",
         "txn": "rows.txn.txn",
@@ -90,21 +91,37 @@ SECTIONS = {
 }
 """The sections of `flotta --help`, with the module and function (or group of functions) of each command."""
 ENTRY_POINT_SECTION = "Cluster"
+INTERRUPTED = 130  # as shells report a process that SIGINT has ended
 VERBS = {verb: place for commands in SECTIONS.values() for verb, place in commands.items()}
 
 
-def _version(asked: bool) -> None:
-    if asked:
-        from importlib.metadata import version
+def _print_version(ctx: click.Context) -> None:
+    from importlib.metadata import version
 
-        print(f"flotta {version('flotta')}")
-        raise typer.Exit
+    print(f"flotta {version('flotta')}")
 
 
-def _help_all(ctx: typer.Context, asked: bool) -> None:
-    if asked:
-        typer.echo(page(ctx))
-        raise typer.Exit
+def _install_completion(ctx: click.Context) -> None:
+    from flotta.command_line import completion
+
+    completion.install(ctx.command)
+
+
+def _show_completion(ctx: click.Context) -> None:
+    from flotta.command_line import completion
+
+    completion.show(ctx.command)
+
+
+def _action(flag: str, act: Callable[[click.Context], None], about: str) -> click.Option:
+    """An option that runs `act` instead of a command."""
+
+    def run(ctx: click.Context, _parameter: click.Parameter, is_given: bool) -> None:
+        if is_given and not ctx.resilient_parsing:
+            act(ctx)
+            ctx.exit()
+
+    return click.Option([flag], is_flag=True, is_eager=True, expose_value=False, callback=run, help=about)
 
 
 def _root(
@@ -113,12 +130,6 @@ def _root(
     tls_cert: TlsCert = None,
     tls_key: TlsKey = None,
     tls_server_name: TlsServerName = None,
-    _version_flag: Annotated[
-        bool, Option("--version", callback=_version, is_eager=True, help="Print the version.")
-    ] = False,
-    _help_all_flag: Annotated[
-        bool, Option("--help-all", callback=_help_all, is_eager=True, help="List all commands and global options.")
-    ] = False,
 ) -> None:
     """Flotta is a sharded, strongly consistent key/value store.
 
@@ -151,55 +162,74 @@ def entry_points(group: str) -> Any:
     return metadata.entry_points(group=group)
 
 
-def is_verb(word: str) -> bool:
-    return word in VERBS or word in entry_points(group=COMMAND_GROUP).names
-
-
-def build(only: str = "") -> typer.Typer:
-    """The application with all installed commands, or with just one, because importing them all is slow."""
+def build() -> GroupWithHelp:
+    """The application with all installed commands."""
     settings = {"help_option_names": ["--help", "-h"]}
-    app = typer.Typer(cls=_Root, rich_markup_mode=None, pretty_exceptions_enable=False, context_settings=settings)
-    app.callback()(_root)
-    for section, commands in SECTIONS.items():
-        for verb, place in commands.items():
-            if only in ("", verb):
-                _add(app, verb, _load(place), section)
-    if only in VERBS:
-        return app
-    for entry in sorted(entry_points(group=COMMAND_GROUP), key=lambda entry_point: entry_point.name):
-        if only not in ("", entry.name):
-            continue
-        try:
-            command = entry.load()
-            parsing = None
-        except ImportError as error:
-            command = _unusable(entry, error)
-            parsing = {"ignore_unknown_options": True, "allow_extra_args": True}
-        _add(app, entry.name, command, ENTRY_POINT_SECTION, parsing)
-    return app
+    commands: Any = _Commands()  # click asks for a mutable mapping, but changes it only in `add_command`
+    root = _Root("flotta", commands=commands, context_settings=settings, **command_settings(_root))
+    root.params += [
+        _action("--version", _print_version, "Print the version."),
+        _action("--help-all", lambda ctx: click.echo(page(ctx)), "List all commands and global options."),
+        _action("--install-completion", _install_completion, "Install completion for the current shell."),
+        _action(
+            "--show-completion",
+            _show_completion,
+            "Show completion for the current shell, to copy it or customize the installation.",
+        ),
+    ]
+    return root
 
 
-def _load(place: str) -> Any:
-    module, _, name = place.rpartition(".")
-    return getattr(import_module(f"flotta.command_line.commands.{module}"), name)
+class _Commands(Mapping[str, click.Command]):
+    """The commands in the order of the help. Each is imported when it is looked up, because importing all is slow."""
+
+    def __init__(self) -> None:
+        self._loaded: dict[str, click.Command] = {}
+
+    @cached_property
+    def _entry_points(self) -> dict[str, EntryPoint]:
+        return {entry.name: entry for entry in entry_points(group=COMMAND_GROUP) if entry.name not in VERBS}
+
+    def __getitem__(self, verb: str) -> click.Command:
+        if verb not in self._loaded:
+            self._loaded[verb] = _load(verb) if verb in VERBS else _load_entry_point(self._entry_points[verb])
+        return self._loaded[verb]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter([*VERBS, *sorted(self._entry_points)])
+
+    def __len__(self) -> int:
+        return len(VERBS) + len(self._entry_points)
 
 
-def _add(app: typer.Typer, verb: str, command: Any, section: str, parsing: dict[str, bool] | None = None) -> None:
-    if isinstance(command, typer.Typer):
-        for subcommand in command.registered_commands:
-            subcommand.cls = CommandWithHelp
-        app.add_typer(command, name=verb, rich_help_panel=section)
-    else:
-        app.command(verb, cls=CommandWithHelp, context_settings=parsing, rich_help_panel=section)(command)
+def _load(verb: str) -> click.Command:
+    module, _, name = VERBS[verb].rpartition(".")
+    return _command(verb, getattr(import_module(f"flotta.command_line.commands.{module}"), name))
+
+
+def _load_entry_point(entry: EntryPoint) -> click.Command:
+    try:
+        return _command(entry.name, entry.load())
+    except ImportError as error:
+        parsing = {"ignore_unknown_options": True, "allow_extra_args": True}
+        return CommandWithHelp(entry.name, context_settings=parsing, **command_settings(_unusable(entry, error)))
+
+
+def _command(verb: str, definition: click.Group | Callable[..., None]) -> click.Command:
+    if isinstance(definition, click.Group):
+        definition.name = verb
+        return definition
+    return CommandWithHelp(verb, **command_settings(definition))
 
 
 class _Root(GroupWithHelp):
-    """The root group of the `flotta` command.
+    """The root group of the `flotta` command."""
 
-    Keeps the commands in the order of `SECTIONS`. Typer puts groups of subcommands last.
-    """
+    def section_of(self, name: str) -> str:
+        return next((title for title, verbs in SECTIONS.items() if name in verbs), ENTRY_POINT_SECTION)
 
-    def __init__(self, **given: Any) -> None:
-        super().__init__(**given)
-        order = [verb for verb in VERBS if verb in self.commands]
-        self.commands = {verb: self.commands[verb] for verb in (*order, *self.commands)}
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            return super().invoke(ctx)
+        except KeyboardInterrupt:  # click would exit with 1, which means "not found"
+            ctx.exit(INTERRUPTED)

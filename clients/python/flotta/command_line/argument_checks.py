@@ -2,22 +2,20 @@
 
 An empty argument usually comes from an unset shell variable. Treating it as omitted would select all rows, or another
 cluster. Of a repeated option, the parser would keep only the last value.
-
-Context and parameter types are `Any` for the reason that `help_pages` gives.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any, Final
+from typing import Final
 
-import typer
+import click
 
 DATA_PARAMETERS: Final = frozenset({"value", "values", "any_of"})
 """These hold a value to store or to look for, which may be empty."""
 
 
-def check_arguments(ctx: Any, words: list[str]) -> None:
+def check_arguments(ctx: click.Context, words: list[str]) -> None:
     """Raise a usage error for the first empty, repeated or contradicted argument of the context's command.
 
     It checks the words as they were typed, because conversion turns an empty path into the current directory.
@@ -28,23 +26,23 @@ def check_arguments(ctx: Any, words: list[str]) -> None:
     for parameter, times in Counter(parameters).items():
         if times > 1 and getattr(parameter, "secondary_opts", None):
             choices = " or ".join((*parameter.opts, *parameter.secondary_opts))
-            raise typer.BadParameter(f"give either {choices}, and only once", ctx, parameter)
+            raise click.BadParameter(f"give either {choices}, and only once", ctx, parameter)
         if times > 1 and _keeps_only_last(parameter):
-            raise typer.BadParameter("it can be given only once; for several, run a command for each", ctx, parameter)
+            raise click.BadParameter("it can be given only once; for several, run a command for each", ctx, parameter)
         if _is_empty(texts.get(parameter.name)) and parameter.name not in DATA_PARAMETERS:
-            raise typer.BadParameter(f"it is empty; {_remedy(ctx, parameter)}", ctx, parameter)
+            raise click.BadParameter(f"it is empty; {_remedy(ctx, parameter)}", ctx, parameter)
         if any(_negation(parameter) in other.opts for other in parameters):
-            raise typer.BadParameter(f"it contradicts {_negation(parameter)}; omit one of them", ctx, parameter)
+            raise click.BadParameter(f"it contradicts {_negation(parameter)}; omit one of them", ctx, parameter)
 
 
-def positive_limit(ctx: typer.Context, parameter: typer.CallbackParam, limit: int | None) -> int | None:
+def positive_limit(ctx: click.Context, parameter: click.Parameter, limit: int | None) -> int | None:
     """The callback of an option whose 0 would reach the cluster as "no limit"."""
     if limit is not None and limit < 1:
-        raise typer.BadParameter(f"it must be at least 1; for no limit, {_way_to_unset(ctx, parameter)}")
+        raise click.BadParameter(f"it must be at least 1; for no limit, {_way_to_unset(ctx, parameter)}")
     return limit
 
 
-def _keeps_only_last(parameter: Any) -> bool:
+def _keeps_only_last(parameter: click.Parameter) -> bool:
     return not getattr(parameter, "is_flag", False) and not parameter.multiple
 
 
@@ -52,16 +50,15 @@ def _is_empty(given: object) -> bool:
     return "" in given if isinstance(given, list | tuple) else given == ""
 
 
-def _remedy(ctx: Any, parameter: Any) -> str:
+def _remedy(ctx: click.Context, parameter: click.Parameter) -> str:
     return "give it a value" if parameter.required else f"give it a value, or {_way_to_unset(ctx, parameter)}"
 
 
-def _way_to_unset(ctx: Any, parameter: Any) -> str:
+def _way_to_unset(ctx: click.Context, parameter: click.Parameter) -> str:
     has_negation = any(_negation(parameter) in other.opts for other in ctx.command.params)
     return f"use {_negation(parameter)}" if has_negation else "omit it"
 
 
-def _negation(parameter: Any) -> str:
+def _negation(parameter: click.Parameter) -> str:
     """An option that changes a stored setting has a flag such as `--no-zone`, because omitting it keeps the setting."""
-    name: str = parameter.opts[0]
-    return f"--no-{name.removeprefix('--')}"
+    return f"--no-{parameter.opts[0].removeprefix('--')}"

@@ -4,9 +4,7 @@ parts.
 A docstring has a one-line summary, then any number of paragraphs, then `Examples:` with one command per line.
 Paragraphs are rewrapped for the terminal; examples are printed verbatim.
 
-Typer's own renderers either keep the line breaks of docstrings or split flags at their hyphens, and their layout
-differs between the supported versions. Context and parameter types are `Any` because only some of those versions use
-the `click` package.
+click's own renderer splits flags at their hyphens, and has neither sections nor examples.
 """
 
 from __future__ import annotations
@@ -15,14 +13,14 @@ import inspect
 import os
 import shutil
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
-import typer
-from typer.core import TyperCommand, TyperGroup
+import click
 
 from flotta.command_line.argument_checks import check_arguments
+from flotta.command_line.declarations import command_settings
 from flotta.command_line.support import Exit
 
 WIDTH_MIN = 40
@@ -30,6 +28,7 @@ WIDTH_MAX = 100
 MEANING_WIDTH_MIN = 40
 """If less than this is left next to the names in a list, each description goes below its name."""
 
+F = TypeVar("F", bound=Callable[..., None])
 Entry = tuple[str, str]
 """A command, argument or option, and its description."""
 
@@ -51,7 +50,7 @@ def description(command: Any) -> Description:
 
 def usage(path: str, command: Any) -> str:
     rest = [name for name, _ in arguments(command)]
-    if isinstance(command, TyperGroup):
+    if isinstance(command, GroupWithHelp):
         rest = ["[COMMAND [ARGS]...]" if command.invoke_without_command else "COMMAND [ARGS]..."]
     return " ".join([path, "[OPTIONS]", *rest])
 
@@ -75,10 +74,10 @@ def option_entry(option: Any, *, with_default: bool = True) -> Entry:
 
 def default_of(option: Any) -> str:
     """The default value as text, or an empty string if there is none worth showing."""
-    return "" if option.is_flag or not option.default else str(option.default)
+    return "" if option.is_flag or option.required or option.multiple or not option.default else str(option.default)
 
 
-def page(ctx: Any, *, brief: bool = False) -> str:
+def page(ctx: click.Context, *, brief: bool = False) -> str:
     """The help of the context's command. `brief`: only the list of subcommands, and where to read more."""
     command = ctx.command
     path = ctx.command_path
@@ -88,7 +87,7 @@ def page(ctx: Any, *, brief: bool = False) -> str:
     blocks = [] if brief else [head]
     if not brief:
         blocks += [_wrap(text, width) for text in about.paragraphs]
-    if isinstance(command, TyperGroup):
+    if isinstance(command, GroupWithHelp):
         blocks.append(list(_subcommands(command, width)))
     if not brief:
         for title, entries in (("Arguments", arguments(command)), ("Options", [*map(option_entry, options(command))])):
@@ -98,18 +97,16 @@ def page(ctx: Any, *, brief: bool = False) -> str:
             blocks.append([_heading("Examples"), *(f"  {line}" for line in about.examples)])
     if brief:
         blocks.append(_wrap(f"Usage: {path} COMMAND [--help]. Run `{path} --help-all` for global options.", width))
-    elif isinstance(command, TyperGroup):
+    elif isinstance(command, GroupWithHelp):
         blocks.append(_wrap(f"Run `{path} COMMAND --help` for details and examples.", width))
     separator = "\n" if brief else "\n\n"  # the list of all commands must fit one screen
     return separator.join("\n".join(block) for block in blocks)
 
 
-def _subcommands(group: TyperGroup, width: int) -> Iterator[str]:
+def _subcommands(group: GroupWithHelp, width: int) -> Iterator[str]:
     sections: dict[str, list[Entry]] = {}
     for name, command in group.commands.items():
-        panel = getattr(command, "rich_help_panel", None)
-        title = panel if isinstance(panel, str) else "Commands"
-        sections.setdefault(title, []).append((name, description(command).summary))
+        sections.setdefault(group.section_of(name), []).append((name, description(command).summary))
     for title, entries in sections.items():
         yield _heading(title)
         yield from _listed(entries, width, max(map(len, group.commands)))
@@ -134,39 +131,50 @@ def _wrap(text: str, width: int, first: str = "", hanging: str = "") -> list[str
 def _heading(title: str) -> str:
     if os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb":
         return f"{title}:"
-    return typer.style(f"{title}:", bold=True)  # `echo` strips the style unless it writes to a terminal
+    return click.style(f"{title}:", bold=True)  # `echo` strips the style unless it writes to a terminal
 
 
-class CommandWithHelp(TyperCommand):
+class CommandWithHelp(click.Command):
     """A command with checked arguments, whose `--help` is rendered from its docstring."""
 
-    def format_help(self, ctx: Any, formatter: Any) -> None:
+    def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         formatter.write(page(ctx))
 
     def get_short_help_str(self, limit: int = 45) -> str:
         """Shell completion shows this. The default would cut the summary off at `limit`."""
         return description(self).summary
 
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         check_arguments(ctx, args)
-        parsed: list[str] = super().parse_args(ctx, args)
-        return parsed
+        return super().parse_args(ctx, args)
 
 
-class GroupWithHelp(TyperGroup):
+class GroupWithHelp(click.Group):
     """A command group with checked arguments, whose `--help` is rendered from its docstring."""
 
-    def format_help(self, ctx: Any, formatter: Any) -> None:
+    def subcommand(self, name: str = "") -> Callable[[F], F]:
+        """A decorator that adds a function as a command, by default under the function's name."""
+
+        def add(function: F) -> F:
+            self.add_command(CommandWithHelp(name or function.__name__, **command_settings(function)))
+            return function
+
+        return add
+
+    def section_of(self, name: str) -> str:
+        """The heading under which the help lists a command."""
+        return "Commands"
+
+    def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         formatter.write(page(ctx, brief=ctx.parent is None))
 
     def get_short_help_str(self, limit: int = 45) -> str:
         return description(self).summary
 
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Without a subcommand, print the help to standard output, where a pager can read it."""
         if not args and not self.invoke_without_command and not ctx.resilient_parsing:
-            typer.echo(ctx.get_help())
-            raise typer.Exit(Exit.USAGE)
+            click.echo(ctx.get_help())
+            raise click.exceptions.Exit(Exit.USAGE)
         check_arguments(ctx, args)
-        parsed: list[str] = super().parse_args(ctx, args)
-        return parsed
+        return super().parse_args(ctx, args)

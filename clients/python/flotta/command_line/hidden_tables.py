@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import typer
+import click
 
 NOTE = (
     "note: tables that you may not read are left out; to include them, set FLOTTA_TOKEN or FLOTTA_TOKEN_FILE to a "
@@ -11,4 +11,4 @@ NOTE = (
 
 
 def note_hidden_tables() -> None:
-    typer.echo(NOTE, err=True)
+    click.echo(NOTE, err=True)

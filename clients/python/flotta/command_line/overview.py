@@ -23,7 +23,6 @@ from flotta_runtime.tls.process_tls import TlsFiles
 
 from flotta._core.arguments import tls_of
 from flotta._core.fixtures import cluster_guard
-from flotta.command_line.admin_api import AdminApi
 from flotta.command_line.certificates import own_certificate_findings
 from flotta.command_line.config import EndpointError
 from flotta.command_line.endpoints import NO_GUESSES, NO_SECRETS, CoordinatorSecrets, Endpoints, Guesses
@@ -108,6 +107,8 @@ def with_mirror_reports(overview: Overview, where: Endpoints, timeout_ms: int) -
     that service does not respond or rejects the key."""
     if not overview.mirrors or not where.admin:
         return overview
+    from flotta.command_line.admin_api import AdminApi  # most clusters have no mirrors, and the import is slow
+
     with contextlib.suppress(EndpointError, FlottaError):
         admin = AdminApi(
             where.admin,

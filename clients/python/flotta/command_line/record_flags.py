@@ -12,11 +12,11 @@ from typing import Annotated
 from flotta_cluster.queues.cron import ScheduleError, load_zone
 from flotta_cluster.requests.request_limits import TTL_MS_MAX
 from flotta_cluster.text_format import count
-from typer import Option
 
 from flotta._core.plain_text import printable
 from flotta.bulk.records.inference import Column
 from flotta.bulk.records.options import ROW_NUMBER, TIME_TYPES, TYPE_NAMES, ColumnType, RecordOptions
+from flotta.command_line.declarations import Option
 from flotta.command_line.support import Exit, duration_ms, fail
 
 SKIPPED_LINES_MAX = 10_000

@@ -15,6 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, BinaryIO, NoReturn, TypedDict, TypeVar
 
+import click
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_cluster.times import parse_duration
@@ -90,9 +91,7 @@ def fail(message: str, code: Exit, hint: str = "") -> NoReturn:
 
 def confirm_by_typing(word: str, warning: str) -> None:
     """End the command unless the user types `word`."""
-    import typer
-
-    if typer.prompt(f"{warning} Type `{word}` to continue", err=True).strip() != word:
+    if click.prompt(f"{warning} Type `{word}` to continue", err=True).strip() != word:
         fail("nothing was done", Exit.CONDITION)
 
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import click
 import pytest
-import typer.main
 from flotta.command_line.argument_checks import DATA_PARAMETERS
 
 from tests.harness.client.built_command_line import command_line, run_main
@@ -22,13 +22,13 @@ def commands_below(command: Any) -> Iterator[Any]:
 
 
 def parameters_with_values() -> Iterator[tuple[Any, Any]]:
-    for command in commands_below(typer.main.get_command(command_line())):
+    for command in commands_below(command_line()):
         yield from ((command, parameter) for parameter in command.params if not getattr(parameter, "is_flag", False))
 
 
 def refusal(command: Any, words: list[str]) -> Any:
     """The error of parsing `words`. The command itself never runs."""
-    with pytest.raises(typer.BadParameter) as raised:
+    with pytest.raises(click.BadParameter) as raised:
         command.make_context(command.name, words)
     return raised.value
 

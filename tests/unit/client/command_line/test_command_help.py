@@ -8,17 +8,17 @@ from importlib.metadata import EntryPoint
 from itertools import pairwise
 from typing import Any
 
+import click
 import pytest
-import typer.main
+from click.testing import CliRunner
 from flotta.command_line import app
 from flotta.command_line.help_pages import description, options
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 
 pytestmark = pytest.mark.slow
 
-ROOT: Any = typer.main.get_command(command_line())
+ROOT: Any = command_line()
 SECTIONS = ["Data", "Tables", "Cluster", "Backups and access"]
 ROWS_MAX = 46
 
@@ -32,7 +32,7 @@ def walk(command: Any, path: str = "") -> Iterator[tuple[str, Any]]:
 COMMANDS = dict(walk(ROOT))
 
 
-def help_of(path: str, columns: int = 80, application: typer.Typer | None = None) -> str:
+def help_of(path: str, columns: int = 80, application: click.Group | None = None) -> str:
     words = [*path.split(), "--help"]
     ended = CliRunner(env={"COLUMNS": str(columns)}).invoke(application or command_line(), words, prog_name="flotta")
     assert ended.exit_code == 0, ended.output

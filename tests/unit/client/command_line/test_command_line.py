@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 from flotta import cli
 from flotta.command_line import app as cli_app
 from flotta.command_line import endpoints
@@ -26,7 +27,6 @@ from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb import gateway_pb2_grpc as gw_grpc
 from flotta_runtime.rpc.server import GrpcServer, build_server
 from flotta_runtime.security.method_access import RULES, Access
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.client.fake_gateway import FakeGateway

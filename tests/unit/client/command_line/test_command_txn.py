@@ -7,10 +7,10 @@ import json
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 from flotta.bulk.fields import BadInput
 from flotta.command_line.txn_files import txn_of, with_file_field_names
 from flotta_proto.flotta.txn_pb2 import AddStep, Compare, DeleteStep, GetStep, PutStep, Step, TouchStep, Txn
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 

@@ -7,10 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import typer
+from click.testing import CliRunner
 from flotta.command_line.help_pages import description
 from flotta.command_line.support import Exit
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.client.fake_admin import FakeAdmin
@@ -50,7 +49,7 @@ SAMPLES = {
     "mirror rejoin": ("orders",),
 }
 """What makes a verb's call a good one, where it is more than its required arguments."""
-APP: Any = typer.main.get_command(command_line())
+APP: Any = command_line()
 COMMANDS: dict[str, Any] = {
     f"{name} {inner}".strip(): command
     for name, found in APP.commands.items()
@@ -232,10 +231,9 @@ def test_missing_config_file(flotta_cli: Run, verb: str, tmp_path: Path) -> None
 def test_every_verb_and_flag_is_completed(flotta_cli: Run, shell: str) -> None:
     def completed(words: str) -> str:
         found = flotta_cli(
-            _FLOTTA_COMPLETE=f"complete_{shell}",
+            _FLOTTA_COMPLETE=f"{shell}_complete",
             COMP_WORDS=words,
             COMP_CWORD=str(len(words.split(" ")) - 1),
-            _TYPER_COMPLETE_ARGS=words,
         )
         assert (found.exit_code, found.stderr) == (0, ""), found.output
         return str(found.stdout)
@@ -248,14 +246,6 @@ def test_every_verb_and_flag_is_completed(flotta_cli: Run, shell: str) -> None:
 def test_id_completion_is_silent_when_none_are_known(flotta_cli: Run) -> None:
     for config in ("", "/no/such/file"):
         found = flotta_cli(
-            _FLOTTA_COMPLETE="complete_bash", COMP_WORDS="flotta why no", COMP_CWORD="2", FLOTTA_CONFIG=config
+            _FLOTTA_COMPLETE="bash_complete", COMP_WORDS="flotta why no", COMP_CWORD="2", FLOTTA_CONFIG=config
         )
         assert (found.exit_code, found.output.strip()) == (0, ""), "completion must not print errors"
-
-
-@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_shell_completion_script_is_provided(flotta_cli: Run, shell: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    # Whose child the tests are is not theirs to choose: there may be no shell among their ancestors.
-    monkeypatch.setattr("shellingham.detect_shell", lambda: (shell, f"/bin/{shell}"))
-    shown = flotta_cli("--show-completion", shell)
-    assert (shown.exit_code, "_FLOTTA_COMPLETE" in shown.stdout) == (0, True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 
@@ -27,5 +27,5 @@ def test_headings_are_styled_only_when_enabled(term: str, no_color: str, is_styl
     ],
 )
 def test_completion_shows_whole_summaries(typed: str, summary: str) -> None:
-    environment = {"_FLOTTA_COMPLETE": "complete_zsh", "_TYPER_COMPLETE_ARGS": f"flotta {typed}"}
+    environment = {"_FLOTTA_COMPLETE": "zsh_complete", "COMP_WORDS": f"flotta {typed}", "COMP_CWORD": "1"}
     assert summary in CliRunner(env=environment).invoke(command_line(), prog_name="flotta").stdout

@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
+from click.testing import CliRunner
 from flotta import AsyncClient, Client, UpgradeRequiredError
 from flotta_cluster.features import FLOOR_RELEASE
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.cluster.earlier_peers import earlier_peer

@@ -7,11 +7,11 @@ import time
 from datetime import datetime
 from typing import Annotated, Any, Literal
 
-import typer
-from typer import Argument, Option
+import click
 
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.operations import Service, Wait, admin_command, report_started
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.command_line.tables import console, table
 from flotta.command_line.times import iso_time, local_time
@@ -224,7 +224,7 @@ def archive(
             is_complete = (answer["full_backup_ms"] or 0) >= requested_ms
             unfinished = "not complete" if wait else "in progress"
             print(f"the full backup is {'complete' if is_complete else unfinished}")
-    raise typer.Exit(Exit.NOT_FOUND if problem else Exit.OK)
+    raise click.exceptions.Exit(Exit.NOT_FOUND if problem else Exit.OK)
 
 
 def _wait_for_full_backup(service: Service, requested_ms: int) -> Any:

@@ -6,13 +6,13 @@ import json
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
+import click
 from flotta_runtime.process.program import how_to_install
-from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.operations import Admin, KeyFile, Service
 from flotta.command_line.commands.rows.keys import Json, Timeout
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.command_line.tables import coloured, console, joined, table
 from flotta.command_line.trial_restore import try_restore
@@ -134,4 +134,4 @@ def _end(problems: list[str], good: str, json_: bool) -> None:
             console().print(joined(coloured("problem"), f": {problem}"), soft_wrap=True)
         if not problems:
             print(printable(good))
-    raise typer.Exit(Exit.NOT_FOUND if problems else Exit.OK)
+    raise click.exceptions.Exit(Exit.NOT_FOUND if problems else Exit.OK)

@@ -6,9 +6,8 @@ import json
 import sys
 from typing import Annotated
 
-from typer import Option
-
 from flotta.command_line.commands.operations import Service, admin_command
+from flotta.command_line.declarations import Option
 from flotta.command_line.support import Exit, explained, fail
 
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-import typer
+import click
 
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.operations import Service
@@ -69,4 +69,4 @@ def _end(service: Service, answer: dict[str, Any]) -> None:
     if service.prints_json:
         print(json.dumps(answer, indent=2))
     if answer["refused"]:
-        raise typer.Exit(Exit.CONDITION)
+        raise click.exceptions.Exit(Exit.CONDITION)

@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 from typing import Annotated, Any
 
-import typer
+import click
 from flotta_cluster.permissions import ANONYMOUS
-from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta.command_line.argument_checks import positive_limit
 from flotta.command_line.commands.operations import Service, admin_command
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.command_line.tables import console, table
@@ -21,8 +21,7 @@ ABOUT = "see `flotta credential list` and `flotta table list`"
 ANONYMOUS_DEFAULT = "admin all tables, read the cluster"
 PERMISSIONS = ("none", "read", "write", "admin")
 
-group = typer.Typer(
-    cls=GroupWithHelp,
+group = GroupWithHelp(
     help="""Manage credentials and their permissions.
 
     Clients without a token have the permissions of `anonymous`. In a development cluster, those cover all tables
@@ -47,7 +46,7 @@ def _limit_option(name: str, what: str) -> Any:
     return Option(name, metavar="N", callback=positive_limit, help=f"Max {what} per second, per gateway.")
 
 
-@group.command()
+@group.subcommand()
 @admin_command("30s", ABOUT)
 def create(
     service: Service,
@@ -65,7 +64,7 @@ def create(
     _print_token(service, service.ask("post", "credentials", body={"name": name, "signed": signed}))
 
 
-@group.command("list")
+@group.subcommand("list")
 @admin_command("5s", ABOUT)
 def list_(service: Service) -> None:
     """List credentials and their permissions.
@@ -90,7 +89,7 @@ def list_(service: Service) -> None:
             print(f"{credential['name']} has the certificate {printable(identity)}")
 
 
-@group.command()
+@group.subcommand()
 @admin_command("30s", ABOUT)
 def grant(
     service: Service,
@@ -124,7 +123,7 @@ def grant(
     _print_result(service, service.ask("post", "credentials", name, "grants", body=body))
 
 
-@group.command()
+@group.subcommand()
 @admin_command("30s", ABOUT)
 def revoke(
     service: Service,
@@ -145,7 +144,7 @@ def revoke(
     _print_result(service, service.ask("post", "credentials", name, "grants", body=body))
 
 
-@group.command()
+@group.subcommand()
 @admin_command("30s", ABOUT)
 def rotate(
     service: Service,
@@ -163,7 +162,7 @@ def rotate(
     _print_token(service, service.ask("post", "credentials", name, "token", body={"keep_ms": keep_ms}))
 
 
-@group.command()
+@group.subcommand()
 @admin_command("30s", ABOUT)
 def bind(service: Service, name: Name, identity: Identity) -> None:
     """Bind client certificates to a credential.
@@ -176,7 +175,7 @@ def bind(service: Service, name: Name, identity: Identity) -> None:
     _print_result(service, service.ask("post", "credentials", name, "bind", body={"identity": identity}))
 
 
-@group.command()
+@group.subcommand()
 @admin_command("30s", ABOUT)
 def unbind(service: Service, name: Name, identity: Identity) -> None:
     """Unbind client certificates from a credential.
@@ -189,7 +188,7 @@ def unbind(service: Service, name: Name, identity: Identity) -> None:
     _print_result(service, service.ask("post", "credentials", name, "unbind", body={"identity": identity}))
 
 
-@group.command()
+@group.subcommand()
 @admin_command("30s", ABOUT)
 def drop(service: Service, name: Name) -> None:
     """Delete a credential.
@@ -202,7 +201,7 @@ def drop(service: Service, name: Name) -> None:
     _print_result(service, service.ask("delete", "credentials", name))
 
 
-@group.command()
+@group.subcommand()
 @admin_command("5s", ABOUT)
 def log(service: Service) -> None:
     """Show the audit log of credential changes.
@@ -249,5 +248,5 @@ def _print_token(service: Service, made: dict[str, Any]) -> None:
     if service.prints_json or not made["token"]:
         _print_result(service, made)
         return
-    typer.echo(f"{printable(made['message'])}. The token is shown only once:", err=True)
+    click.echo(f"{printable(made['message'])}. The token is shown only once:", err=True)
     print(made["token"])

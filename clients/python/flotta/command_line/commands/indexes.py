@@ -9,13 +9,11 @@ from contextlib import contextmanager
 from dataclasses import asdict
 from typing import Annotated, Any, Final
 
-import typer
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.hashing import DEFAULT_TABLE, tag_of
 from flotta_cluster.indexes.definitions import TAG
 from flotta_cluster.indexes.totals import value_text
 from flotta_cluster.indexes.values import NULL_TEXT, parse_value
-from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta._sync.tables import Table as TableHandle
@@ -24,6 +22,7 @@ from flotta.command_line import tables
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.rows.scan import Count, KeysOnly, Limit, Offset, Token, check_count, print_rows
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.support import (
     INDEX_HINT,
@@ -39,8 +38,7 @@ from flotta.errors import InvalidArgumentError
 from flotta.keys import key
 from flotta.models import IndexField, IndexInfo
 
-group = typer.Typer(
-    cls=GroupWithHelp,
+group = GroupWithHelp(
     help="""Create, list, drop and query secondary indexes.
 
     An index finds the rows of a table by fields of their JSON values.
@@ -58,7 +56,7 @@ _TAG_TYPES: Final = ("str", "int", "uuid", "date", "datetime")
 _FIELD_OPTIONS: Final = ("list", "ignore_case")
 
 
-@group.command()
+@group.subcommand()
 def create(
     name: Name,
     fields: Annotated[list[str], Argument(metavar="FIELD...", help="One to four of PATH:TYPE or PATH:TYPE=DEFAULT.")],
@@ -103,7 +101,7 @@ def create(
     print(json.dumps(asdict(info), indent=2, default=str) if json_ else printable(summary))
 
 
-@group.command("list")
+@group.subcommand("list")
 def list_(table: Table = DEFAULT_TABLE, gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False) -> None:
     """List a table's indexes, with the progress of builds.
 
@@ -123,7 +121,7 @@ def list_(table: Table = DEFAULT_TABLE, gateway: Gateway = None, timeout: Timeou
     tables.console().print(listing)
 
 
-@group.command()
+@group.subcommand()
 def drop(
     name: Name, table: Table = DEFAULT_TABLE, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False
 ) -> None:
@@ -139,7 +137,7 @@ def drop(
     print(json.dumps({"name": name, "dropped": True}) if json_ else printable(f"{name} is dropped"))
 
 
-@group.command()
+@group.subcommand()
 def scan(
     name: Name,
     values: Annotated[list[str] | None, Argument(metavar="[VALUE]...", help="Values of the leading fields.")] = None,

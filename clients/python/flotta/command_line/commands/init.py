@@ -16,9 +16,9 @@ from flotta_cluster.permissions import ANONYMOUS
 from flotta_cluster.text_format import count
 from flotta_runtime import path_checks
 from flotta_runtime.security.loopback import is_exposed
-from typer import Option
 
 from flotta.command_line.commands.operations import Service, admin_command, answers
+from flotta.command_line.declarations import Option
 from flotta.command_line.new_cluster import (
     APPLICATION,
     OPERATOR,

@@ -6,10 +6,9 @@ import json
 import sys
 from typing import Annotated, Any
 
-from typer import Argument, Option
-
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.operations import Service, Wait, admin_command, answers
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import Exit, fail
 from flotta.command_line.tables import console, table
 

@@ -6,10 +6,10 @@ import json
 import time
 from typing import Annotated, Any
 
-import typer
-from typer import Argument, Option
+import click
 
 from flotta.command_line.commands.operations import Service, admin_command, of_map
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import Exit, duration_ms
 from flotta.command_line.tables import coloured, console, joined
 
@@ -55,7 +55,7 @@ def may_restart(
         time.sleep(POLL_S)
     if service.prints_json:
         print(json.dumps(answer, indent=2))
-        raise typer.Exit(Exit.OK if answer["may_restart"] else Exit.NOT_FOUND)
+        raise click.exceptions.Exit(Exit.OK if answer["may_restart"] else Exit.NOT_FOUND)
     out = console()
     for reason in answer["reasons"]:
         out.print(joined(coloured("not now", "yellow"), f": {reason}"), soft_wrap=True)
@@ -63,4 +63,4 @@ def may_restart(
         out.print(joined(coloured("yes", "green"), f": {answer['kind']} {answer['name']} may be restarted"))
     for remark in answer["remarks"]:
         out.print(f"note: {remark}", soft_wrap=True)
-    raise typer.Exit(Exit.OK if answer["may_restart"] else Exit.NOT_FOUND)
+    raise click.exceptions.Exit(Exit.OK if answer["may_restart"] else Exit.NOT_FOUND)

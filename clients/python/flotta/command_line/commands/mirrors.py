@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterable
 from typing import Annotated, Any
 
-import typer
+import click
 from flotta_cluster.health.kinds import MIRROR_STOPPED
 from flotta_cluster.health.mirror_reports import (
     SILENT_MS,
@@ -19,11 +19,11 @@ from flotta_cluster.health.mirror_reports import (
 )
 from flotta_cluster.text_format import count
 from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
-from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.operations import Service, admin_command, answers
 from flotta.command_line.commands.tables import is_terminal
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.support import Exit, confirm_by_typing, explained, fail
 from flotta.command_line.tables import PlainConsole, coloured, console, table
@@ -58,15 +58,13 @@ class _ListsByDefault(GroupWithHelp):
     `flotta mirror` and `flotta mirror --json` stand for `flotta mirror list`.
     """
 
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         begins_with_option = bool(args) and args[0].startswith("-") and args[0] not in ctx.help_option_names
         is_list = (not args or begins_with_option) and not ctx.resilient_parsing  # the shell completes a line
-        parsed: list[str] = super().parse_args(ctx, ["list", *args] if is_list else args)
-        return parsed
+        return super().parse_args(ctx, ["list", *args] if is_list else args)
 
 
-group = typer.Typer(
-    cls=_ListsByDefault,
+group = _ListsByDefault(
     help="""Manage tables replicated from another cluster.
 
     A mirror is a copy of another cluster's table that this cluster keeps up to date. The default command is `list`.
@@ -77,7 +75,7 @@ group = typer.Typer(
 )
 
 
-@group.command("list")
+@group.subcommand("list")
 @admin_command("5s", ABOUT)
 def list_(service: Service) -> None:
     """List the mirrors.
@@ -118,7 +116,7 @@ def _explain_no_mirrors(service: Service) -> None:
         console().print(coloured("!", "yellow"), text, soft_wrap=True)
 
 
-@group.command()
+@group.subcommand()
 @admin_command("30s", ABOUT)
 def promote(
     service: Service,
@@ -184,7 +182,7 @@ def _mirrors_by_name(service: Service) -> dict[str, Any]:
 
 def _confirm_loss(mirrors: list[Any]) -> None:
     for mirror in mirrors:
-        typer.echo(f"{printable(mirror['name'])}: {_behind(mirror)}", err=True)
+        click.echo(f"{printable(mirror['name'])}: {_behind(mirror)}", err=True)
     word = mirrors[0]["name"] if len(mirrors) == 1 else count(len(mirrors), "mirror")
     confirm_by_typing(word, f"This cannot be undone: {LOST}.")
 
@@ -204,7 +202,7 @@ def _promoted(order: Any, before: Any, *, unsafe: bool) -> dict[str, Any]:
     }
 
 
-@group.command()
+@group.subcommand()
 @admin_command("30s", ABOUT)
 def copy(
     service: Service,
@@ -226,13 +224,13 @@ def copy(
         if not is_terminal():
             text = f"{name} has stalled and may have rows that its source has lost, so nothing was done"
             fail(text, Exit.USAGE, "add --yes to copy it anyway")
-        typer.echo(printable(_problems([known])[0]), err=True)
-        typer.confirm("Rows that exist only in this cluster will be removed. Copy it again?", abort=True, err=True)
+        click.echo(printable(_problems([known])[0]), err=True)
+        click.confirm("Rows that exist only in this cluster will be removed. Copy it again?", abort=True, err=True)
     done = service.ask("post", "ops", "mirrors", "copy", body={"name": name})
     service.report(done, f"{done['message']}; `flotta mirror` shows the progress")
 
 
-@group.command()
+@group.subcommand()
 @admin_command("30s", ABOUT)
 def rejoin(
     service: Service,
@@ -269,7 +267,7 @@ def rejoin(
     risky = [name for name in wanted if name in sources]
     if risky and not yes:
         for name in risky:
-            typer.echo(printable(effects[name]), err=True)
+            click.echo(printable(effects[name]), err=True)
         word = risky[0] if len(risky) == 1 else count(len(risky), "table")
         confirm_by_typing(word, "This cannot be undone: rows that exist only in this cluster will be lost.")
     # Without a source that the user has seen, the admin service refuses and says why.
@@ -278,7 +276,7 @@ def rejoin(
     _print_outcomes(service, orders, "{} has not rejoined")
 
 
-@group.command()
+@group.subcommand()
 @admin_command("5s", ABOUT)
 def kept(service: Service) -> None:
     """List what mirrors have removed and still keep.
@@ -307,7 +305,7 @@ def kept(service: Service) -> None:
     console().print(shown)
 
 
-@group.command()
+@group.subcommand()
 @admin_command("30s", ABOUT_KEPT)
 def restore(
     service: Service,
@@ -400,7 +398,7 @@ def _print_outcomes(service: Service, orders: list[dict[str, Any]], refused: str
         for order in orders:
             print(printable(order.get("message") or f"{refused.format(order['name'])}: {order['refused']}"))
     if codes:
-        raise typer.Exit(max(codes))
+        raise click.exceptions.Exit(max(codes))
 
 
 def _state(mirror: Mirror) -> str:

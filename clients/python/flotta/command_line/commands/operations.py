@@ -9,16 +9,15 @@ import time
 from collections.abc import Callable, Iterator
 from inspect import signature
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
+import click
 from flotta_cluster.backoff import poll_pauses_s
-from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
-from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta.command_line.admin_api import AdminApi
 from flotta.command_line.commands.rows.keys import Json, Timeout, with_parameters
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import (
     NOT_FOUND_HINT,
     Exit,
@@ -32,6 +31,9 @@ from flotta.command_line.support import (
 from flotta.command_line.tables import PlainConsole, coloured, console, joined, table
 from flotta.command_line.times import local_time
 from flotta.errors import FlottaError, RateLimitedError, UnavailableError
+
+if TYPE_CHECKING:
+    from rich.progress import Progress
 
 POLL_S = 0.5
 SILENCE_S = 30.0  # how long the admin service may be silent during `--wait`
@@ -221,7 +223,7 @@ def drain(
     if cancel and (remove or wait):
         fail("--cancel stops a drain immediately", Exit.USAGE, "omit --remove and --wait")
     if remove and not yes:
-        typer.confirm(f"{node} can never rejoin with this name or data. Remove it?", abort=True, err=True)
+        click.confirm(f"{node} can never rejoin with this name or data. Remove it?", abort=True, err=True)
     if cancel:
         answer = service.ask("delete", "nodes", node, "drain")
     else:
@@ -364,6 +366,8 @@ def _how_to_cancel(operation: Any) -> str:
 def waited(service: Service, number: int) -> Any:
     """The operation once it has ended. Meanwhile a terminal shows its progress."""
     err = PlainConsole(stderr=True)
+    from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn  # slow, and only for --wait
+
     count = TextColumn("{task.completed:.0f}/{task.total:.0f}")
     columns = (TextColumn("{task.description}", markup=False), BarColumn(), count, TimeElapsedColumn())
     seen: dict[str, Any] = {}  # the last state of the operation; empty before the first answer
@@ -416,4 +420,4 @@ def _end(service: Service, number: int) -> None:
     text = operation["outcome"] or operation["text"]
     service.report(operation, f"operation {operation['id']} is {operation['status']}: {text}")
     codes = {"DONE": Exit.OK, "CANCELLED": Exit.CONDITION, "RUNNING": Exit.UNKNOWN}
-    raise typer.Exit(codes.get(operation["status"], Exit.FAILED))
+    raise click.exceptions.Exit(codes.get(operation["status"], Exit.FAILED))

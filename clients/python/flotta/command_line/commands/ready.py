@@ -9,13 +9,13 @@ from dataclasses import asdict, dataclass
 from typing import Annotated
 from urllib.parse import urlsplit
 
-import typer
-from typer import Argument, Option
+import click
 
 from flotta import errors
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.rows.keys import Json, Timeout
 from flotta.command_line.config import EndpointError
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.endpoints import parse_url
 from flotta.command_line.http_target import HttpTarget, failure_reason
 from flotta.command_line.support import Exit, duration_ms, explained, fail, find
@@ -65,7 +65,7 @@ def ready(
         readiness = _poll(HttpTarget(url, timeout_ms, tls), until_s)
     text = f"{'ready' if readiness.ready else 'not ready'}: {readiness.reason}"
     print(json.dumps(asdict(readiness), indent=2) if json_ else printable(text))
-    raise typer.Exit(Exit.OK if readiness.ready else Exit.NOT_FOUND)
+    raise click.exceptions.Exit(Exit.OK if readiness.ready else Exit.NOT_FOUND)
 
 
 def _url_of(address: str) -> str:

@@ -8,12 +8,12 @@ from __future__ import annotations
 import json
 from typing import Annotated, Any
 
-import typer
-from typer import Argument, Option
+import click
 
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.coordinators import recover_coordinators, replace_coordinator
 from flotta.command_line.commands.operations import Service, Wait, admin_command, of_map, waited
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import Exit, confirm_by_typing, explained, fail
 from flotta.command_line.tables import coloured, console, table
 from flotta.errors import PreconditionFailedError
@@ -169,6 +169,6 @@ def _end(service: Service, answers: list[dict[str, Any]], dry_run: bool) -> None
                 text = operation["outcome"] or f"follow it with `flotta ops {operation['id']} --wait`"
                 print(printable(f"operation {operation['id']}, {operation['text']}, is {operation['status']}: {text}"))
     if any((answer.get("operation") or {}).get("status") == "FAILED" for answer in answers):
-        raise typer.Exit(Exit.FAILED)
+        raise click.exceptions.Exit(Exit.FAILED)
     if any("refused" in answer for answer in answers):
-        raise typer.Exit(Exit.CONDITION)
+        raise click.exceptions.Exit(Exit.CONDITION)

@@ -6,11 +6,9 @@ import json
 import sys
 from typing import Annotated, Any
 
-import typer
-from typer import Option
-
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.operations import Service, Wait, admin_command, answers
+from flotta.command_line.declarations import Option
 from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.support import Exit, fail
 from flotta.command_line.tables import console, table
@@ -19,9 +17,7 @@ ABOUT = "`flotta coordinator list` shows the coordinators, and the change in pro
 Roster = dict[str, Any]
 """The roster as the admin service describes it."""
 
-group = typer.Typer(
-    cls=GroupWithHelp,
-    no_args_is_help=True,
+group = GroupWithHelp(
     help="""Add and remove coordinators.
 
     A cluster has 1, 3 or 5 coordinators, and keeps serving while they change.
@@ -32,7 +28,7 @@ group = typer.Typer(
 )
 
 
-@group.command("list")
+@group.subcommand("list")
 @admin_command("10s", ABOUT)
 def list_(service: Service) -> None:
     """List the coordinators, and the change in progress.
@@ -43,7 +39,7 @@ def list_(service: Service) -> None:
     _show(service, service.ask("get", "coordinators"))
 
 
-@group.command()
+@group.subcommand()
 @admin_command("10s", ABOUT)
 def change(
     service: Service,
@@ -77,7 +73,7 @@ def change(
         fail("the change was cancelled", Exit.CONDITION)
 
 
-@group.command()
+@group.subcommand()
 @admin_command("10s", ABOUT)
 def cancel(service: Service) -> None:
     """Cancel the change in progress.

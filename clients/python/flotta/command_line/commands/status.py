@@ -12,7 +12,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Annotated
 
-import typer
+import click
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
 from flotta_cluster.health.causes import apply_causes
 from flotta_cluster.health.connection_failures import Stage
@@ -27,15 +27,14 @@ from flotta_proto.kvdb.coordinator_pb2 import NodeRecord
 from flotta_runtime.security.loopback import host_of, is_loopback
 from rich.console import Console
 from rich.text import Text
-from typer import Option
 
 from flotta._core.plain_text import printable
 from flotta.command_line.certificates import reasons
 from flotta.command_line.commands.rows.keys import Gateway, Json, Timeout
+from flotta.command_line.declarations import Option
 from flotta.command_line.endpoints import Endpoints, directory_behind, local_server_hint
 from flotta.command_line.local_server import CHECK_S, local_findings
 from flotta.command_line.overview import gather, with_mirror_reports
-from flotta.command_line.sizes import no_sizes, read_sizes
 from flotta.command_line.support import (
     CERTIFICATE_HINT,
     Exit,
@@ -71,7 +70,6 @@ OnNode = Annotated[
 
 
 def status(
-    ctx: typer.Context,
     gateway: Gateway = None,
     coordinators: Coordinators = None,
     timeout: Timeout = "2s",
@@ -88,8 +86,7 @@ def status(
         flotta status --coordinators db1:9001 --json
     """
     timeout_ms = duration_ms(timeout, "--timeout")
-    source = ctx.get_parameter_source("timeout")
-    is_default = source is None or source.name == "DEFAULT"
+    is_default = click.get_current_context().get_parameter_source("timeout") is click.core.ParameterSource.DEFAULT
     check_s = CHECK_S if is_default else timeout_ms / 1000  # the default is too short for a start check
     where = _find_cluster(gateway, coordinators, check_s)
     work = gather(
@@ -120,7 +117,7 @@ def status(
             Exit.UNAVAILABLE,
             _unreachable_hint(overview, where),
         )
-    raise typer.Exit(Exit.NOT_FOUND if overview.problems else Exit.OK)
+    raise click.exceptions.Exit(Exit.NOT_FOUND if overview.problems else Exit.OK)
 
 
 def _find_cluster(gateway: str | None, coordinators: str | None, check_s: float) -> Endpoints:
@@ -260,6 +257,8 @@ def shards(
 
 def _shard_sizes(where: Endpoints, cluster_id: str, timeout: str) -> ReadSizesResponse:
     """A gateway is not required, and the default one is not asked about coordinators that the user chose."""
+    from flotta.command_line.sizes import no_sizes, read_sizes  # `status` needs no blocking client
+
     if not where.gateway or (where.guesses.gateways and not where.guesses.coordinators):
         return no_sizes("specify a gateway with --gateway")
     sizes = read_sizes(where, duration_ms(timeout, "--timeout"), with_shards=True)

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 from dataclasses import asdict
 from typing import Annotated
 
-import typer
+import click
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.overview import shard_row
 from flotta_cluster.size_display import reclaimable_cell, size_cells, size_json
@@ -16,7 +16,6 @@ from flotta_cluster.tables.table_lists import has_hidden_tables
 from flotta_cluster.tables.table_options import options_in_words
 from flotta_cluster.text_format import count
 from flotta_proto.flotta import tables_pb2 as pb
-from typer import Argument, Option
 
 from flotta._core.arguments import as_ttl
 from flotta._core.plain_text import printable
@@ -34,6 +33,7 @@ from flotta.command_line.commands.operations import (
 )
 from flotta.command_line.commands.rows.keys import Gateway, Json, Timeout
 from flotta.command_line.commands.undo import undo
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.gateway_calls import gateway_calls
 from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.hidden_tables import note_hidden_tables
@@ -45,8 +45,7 @@ from flotta.models import Duration
 
 LIST_HINT = "`flotta table list` lists the existing tables"
 
-group = typer.Typer(
-    cls=GroupWithHelp,
+group = GroupWithHelp(
     help="""Create, inspect, change and drop tables.
 
     A table is a keyspace with its own shards, replication factor and options.
@@ -62,7 +61,7 @@ DefaultTtl = Annotated[
 ]
 
 
-@group.command()
+@group.subcommand()
 def create(
     name: Name,
     shards: Annotated[int, Option("--shards", min=1, metavar="N", help="Initial number of shards.")] = 1,
@@ -93,7 +92,7 @@ def create(
     print(json.dumps(_facts(made.table) | {"message": made.message}, indent=2) if json_ else printable(made.message))
 
 
-@group.command("list")
+@group.subcommand("list")
 def list_(gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False) -> None:
     """List the tables that you can read.
 
@@ -120,7 +119,7 @@ def list_(gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False)
     console().print(shown)
 
 
-@group.command()
+@group.subcommand()
 def show(name: Name, gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False) -> None:
     """Show a table's shards, leaders, replicas and sizes.
 
@@ -143,12 +142,10 @@ def show(name: Name, gateway: Gateway = None, timeout: Timeout = "5s", json_: Js
         console().print(shard_table(rows, sizes.shards))
 
 
-@group.command("set")
+@group.subcommand("set")
 def set_(
     name: Name,
-    read_only: Annotated[
-        bool | None, Option("--read-only/--writable", help="Reject or accept writes.", show_default=False)
-    ] = None,
+    read_only: Annotated[bool | None, Option("--read-only/--writable", help="Reject or accept writes.")] = None,
     value_bytes_max: Annotated[
         int | None,
         Option("--value-bytes-max", metavar="N", callback=positive_limit, help="Max value size."),
@@ -156,9 +153,7 @@ def set_(
     no_value_bytes_max: Annotated[
         bool, Option("--no-value-bytes-max", help="Use the nodes' limit for the size of values.")
     ] = False,
-    grow: Annotated[
-        bool | None, Option("--grow/--no-grow", help="Split automatically as it grows.", show_default=False)
-    ] = None,
+    grow: Annotated[bool | None, Option("--grow/--no-grow", help="Split automatically as it grows.")] = None,
     leader_zone: LeaderZone = None,
     no_leader_zone: Annotated[bool, Option("--no-leader-zone", help="Allow leaders in any zone.")] = False,
     default_ttl: DefaultTtl = None,
@@ -195,7 +190,7 @@ def set_(
     print(json.dumps(_facts(done.table) | {"message": done.message}, indent=2) if json_ else printable(done.message))
 
 
-@group.command("replicas")
+@group.subcommand("replicas")
 @admin_command("10s")
 def set_replicas(
     service: Service,
@@ -243,7 +238,7 @@ def _set_all_replicas(service: Service, replicas: int, wait: bool) -> None:
         print(f"every shard has {count(replicas, 'replica')}")
 
 
-@group.command()
+@group.subcommand()
 def drop(
     name: Name,
     yes: Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
@@ -275,7 +270,7 @@ def drop(
     if not yes:
         if not is_terminal():
             fail("cannot confirm without a terminal, so nothing was done", Exit.USAGE, "add --yes to skip the prompt")
-        typer.confirm(f"This permanently deletes all rows of {printable(name)}. Drop it?", abort=True, err=True)
+        click.confirm(f"This permanently deletes all rows of {printable(name)}. Drop it?", abort=True, err=True)
     if not lost:
         with _calls(gateway, timeout) as calls:
             try:
@@ -341,7 +336,7 @@ def _ask_if_moved(record: pb.Table) -> None:
             Exit.USAGE,
             "add --yes if that cluster never took it over or has been abandoned",
         )
-    typer.confirm(
+    click.confirm(
         f"{text}. Continue only if that cluster never took it over or has been abandoned. Continue?",
         abort=True,
         err=True,
@@ -374,4 +369,4 @@ def _facts(record: pb.Table) -> dict[str, str | int]:
     return asdict(table_admin.info_of(record))
 
 
-group.command()(undo)
+group.subcommand()(undo)

@@ -12,7 +12,6 @@ from flotta_cluster.hashing import has_tags
 from flotta_cluster.tables.namespaces import is_of_namespace
 from flotta_cluster.text_format import count, name_some
 from flotta_proto.flotta import tables_pb2
-from typer import Argument, Option
 
 from flotta._core.plain_text import printable, single_line
 from flotta._sync import table_admin
@@ -23,6 +22,7 @@ from flotta.bulk.undo_writes import UndoWriter
 from flotta.bulk.undoing import RowResult, Undo
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Timeout
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import Exit, as_json, explained, fail, find, gateway_hint, key_range, print_warning
 from flotta.command_line.times import local_time
 

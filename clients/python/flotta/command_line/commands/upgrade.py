@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import typer
 from flotta_cluster.text_format import name_some
 
 from flotta.command_line.commands.operations import Service, admin_command
 from flotta.command_line.help_pages import GroupWithHelp
 
-group = typer.Typer(
-    cls=GroupWithHelp,
-    no_args_is_help=True,
+group = GroupWithHelp(
     help="""Finish a held upgrade.
 
     After a start with --hold-upgrade, a new release stores only what the previous one can read, so you can go back.
@@ -21,7 +18,7 @@ group = typer.Typer(
 )
 
 
-@group.command()
+@group.subcommand()
 @admin_command("30s", "`flotta status` shows the release of each process")
 def finish(service: Service) -> None:
     """End the hold, and turn on the new features.

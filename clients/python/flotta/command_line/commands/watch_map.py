@@ -9,7 +9,6 @@ from dataclasses import asdict
 from typing import Annotated
 
 from flotta_cluster.shard_map import ShardMap
-from typer import Option
 
 from flotta._async.channels import AsyncChannels
 from flotta._async.map_watch import AsyncMapWatch
@@ -17,6 +16,7 @@ from flotta._core.arguments import tls_of
 from flotta._core.fixtures import cluster_guard
 from flotta.command_line.commands.rows.keys import Json
 from flotta.command_line.commands.status import Coordinators, no_map_hint
+from flotta.command_line.declarations import Option
 from flotta.command_line.endpoints import Endpoints
 from flotta.command_line.map_changes import changes
 from flotta.command_line.support import find, run

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 from flotta.command_line.commands import backups
 from flotta.command_line.commands import operations as cli_orders
-from typer.testing import CliRunner
 
 from tests.harness.backups.made_archive import MadeArchive, MadeTable
 from tests.harness.client.built_command_line import command_line

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.client.fake_admin import KEY, FakeAdmin

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 from flotta.command_line.map_changes import MapChange, changes
 from flotta_cluster.shard_map import ShardMap
 from flotta_proto.kvdb import coordinator_pb2 as cp
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line, run_main
 from tests.harness.gateway.fake_cluster import FakeCluster
@@ -177,9 +177,9 @@ async def test_the_shell_completes_commands_nodes_and_shards(environ: dict[str, 
 
     async def completed(words: str) -> list[str]:
         count = len(words.split(" ")) - 1
-        variables = environ | {"_FLOTTA_COMPLETE": "complete_bash", "COMP_WORDS": words, "COMP_CWORD": str(count)}
+        variables = environ | {"_FLOTTA_COMPLETE": "bash_complete", "COMP_WORDS": words, "COMP_CWORD": str(count)}
         _, output, _ = await asyncio.to_thread(run_main, [], variables)
-        return output.decode().split()
+        return [line.removeprefix("plain,") for line in output.decode().split()]
 
     assert await completed("flotta watch") == ["watch", "watch-map"]
     assert await completed("flotta drain node-") == ["node-1", "node-2", "node-3"]

@@ -6,8 +6,8 @@ import json
 from collections.abc import Iterator
 
 import pytest
+from click.testing import CliRunner
 from flotta.command_line.commands import ready
-from typer.testing import CliRunner
 
 from tests.harness.client.built_command_line import command_line
 from tests.harness.client.fake_admin import FakeAdmin

@@ -9,13 +9,13 @@ import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Final
 
-import typer
+import click
 from flotta_cluster.text_format import count
-from typer import Argument, Option
 
 from flotta.command_line.commands.jobs.queue_tables import DefaultTable, queue_in_default_table
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Timeout
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import USAGE_HINT, Exit, explained, fail, find, gateway_hint
 
 if TYPE_CHECKING:
@@ -63,10 +63,10 @@ def move(
     left = stats.ready + stats.delayed + stats.blocked + stats.running
     print(json.dumps({"moved": moved, "left": left}) if json_ else f"moved {count(moved, 'job')}")
     if left:
-        typer.echo(f"warning: {count(left, 'job')} could not be taken yet; --follow waits for them", err=True)
+        click.echo(f"warning: {count(left, 'job')} could not be taken yet; --follow waits for them", err=True)
     for number, noun in ((stats.dead, "dead job"), (stats.schedules, "schedule")):
         if number:
-            typer.echo(f"warning: the queue keeps its {count(number, noun)}", err=True)
+            click.echo(f"warning: the queue keeps its {count(number, noun)}", err=True)
 
 
 def _move_jobs(client: Client, jobs: Sequence[Job[bytes]], target: Queue[bytes]) -> None:

@@ -11,7 +11,6 @@ from typing import Annotated, Final
 
 from flotta_cluster.queues.schedules import CATCH_UP_MS_DEFAULT
 from flotta_cluster.times import format_time
-from typer import Argument, Option
 
 from flotta._core.plain_text import single_line
 from flotta._sync.queues.queues import Queue
@@ -19,6 +18,7 @@ from flotta.command_line import tables
 from flotta.command_line.commands.jobs.queue_tables import OwnTable, queue_in_own_table
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Timeout
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import Exit, as_json, duration_ms, explained, fail, find, gateway_hint, value_bytes
 from flotta.models import ScheduleInfo
 

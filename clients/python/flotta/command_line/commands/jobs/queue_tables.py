@@ -8,25 +8,26 @@ from __future__ import annotations
 import shlex
 from typing import Annotated, Final
 
-import typer
+import click
 from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE
 
 from flotta._core.plain_text import printable
 from flotta._sync.client import Client
 from flotta._sync.queues.queues import Queue
 from flotta.command_line.commands.jobs.queue_search import FoundQueues, locate_queue, read_settings
+from flotta.command_line.declarations import Option
 from flotta.command_line.hidden_tables import note_hidden_tables
 from flotta.command_line.support import Exit, fail
 from flotta.errors import FlottaError, InvalidArgumentError, PermissionDeniedError
 
 AnyTable = Annotated[
-    str | None, typer.Option("--table", metavar="NAME", help="Table to use. Default: all that you may read.")
+    str | None, Option("--table", metavar="NAME", help="Table to use. Default: all that you may read.")
 ]
 OwnTable = Annotated[
-    str | None, typer.Option("--table", metavar="NAME", help="Table to use. Default: the one that has the queue.")
+    str | None, Option("--table", metavar="NAME", help="Table to use. Default: the one that has the queue.")
 ]
 DefaultTable = Annotated[
-    str | None, typer.Option("--table", metavar="NAME", help=f"Table to use. Default: {DEFAULT_QUEUE_TABLE}.")
+    str | None, Option("--table", metavar="NAME", help=f"Table to use. Default: {DEFAULT_QUEUE_TABLE}.")
 ]
 SEARCH_TIMEOUT_MS: Final = 2_000  # for each request, so that an unavailable table does not stop the queues of others
 
@@ -37,7 +38,7 @@ def queue_in_own_table(client: Client, name: str, table: str | None) -> Queue[by
     default = client.queue(name)
     others = _find_other_tables(client, name, None)
     if len(others) == 1:
-        typer.echo(printable(f"note: using the table {others[0]}, which has this queue"), err=True)
+        click.echo(printable(f"note: using the table {others[0]}, which has this queue"), err=True)
         return client.queue(name, table=others[0])
     _require_table_if_in(others)
     return default
@@ -95,4 +96,4 @@ def _require_table_if_in(tables: list[str]) -> None:
 
 
 def _warn(text: str) -> None:
-    typer.echo(printable(f"warning: {text}"), err=True)
+    click.echo(printable(f"warning: {text}"), err=True)

@@ -9,7 +9,6 @@ from typing import Annotated, NamedTuple
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_cluster.queues.consumer_names import ConsumerSummary, summarize_consumers
 from flotta_cluster.times import format_time
-from typer import Argument
 
 from flotta._sync.client import Client
 from flotta.command_line import tables
@@ -17,6 +16,7 @@ from flotta.command_line.commands.jobs.queue_search import locate_queues
 from flotta.command_line.commands.jobs.queue_tables import AnyTable, report_omissions
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Timeout
+from flotta.command_line.declarations import Argument
 from flotta.command_line.support import explained, find, gateway_hint
 
 

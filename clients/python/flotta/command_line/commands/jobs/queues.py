@@ -9,12 +9,11 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Any, Final
 
-import typer
+import click
 from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE
 from flotta_cluster.queues.limits import describe_limits
 from flotta_cluster.requests.omitted import OMITTED
 from flotta_cluster.text_format import count, duration
-from typer import Argument, Option
 
 from flotta._core.plain_text import printable, single_line
 from flotta._sync.client import Client
@@ -39,6 +38,7 @@ from flotta.command_line.commands.jobs.queue_tables import (
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Timeout
 from flotta.command_line.commands.tables import is_terminal
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.support import (
     USAGE_HINT,
@@ -53,8 +53,7 @@ from flotta.command_line.support import (
 )
 from flotta.models import JobInfo, QueueStats
 
-group = typer.Typer(
-    cls=GroupWithHelp,
+group = GroupWithHelp(
     help="""Inspect, pause or limit queues, and manage their jobs.
 
     Examples:
@@ -71,7 +70,7 @@ JOBS_HINT: Final = "`flotta queue peek QUEUE --state STATE` lists the jobs"
 LIMITS_HINT: Final = "`flotta queue stats QUEUE` shows the limits"
 
 
-@group.command("list")
+@group.subcommand("list")
 def list_(table: AnyTable = None, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False) -> None:
     """List the queues that are in use.
 
@@ -90,7 +89,7 @@ def list_(table: AnyTable = None, gateway: Gateway = None, timeout: Timeout = "3
         report_omissions(search)
 
 
-@group.command()
+@group.subcommand()
 def stats(
     name: Name,
     table: AnyTable = None,
@@ -117,7 +116,7 @@ def stats(
         report_omissions(search)
 
 
-@group.command()
+@group.subcommand()
 def put(
     name: Name,
     value: Annotated[str | None, Argument(metavar="[VALUE]", help="The body. Default: --file or stdin.")] = None,
@@ -150,7 +149,7 @@ def put(
     print(json.dumps({"id": job_id}) if json_ else job_id)
 
 
-@group.command()
+@group.subcommand()
 def peek(
     name: Name,
     state: Annotated[
@@ -197,7 +196,7 @@ def _print_job(job: JobInfo[bytes], *, json_: bool) -> None:
         print(job.id, f"{job.attempts}/{job.attempts_max}", body, *error, sep="\t")
 
 
-@group.command()
+@group.subcommand()
 def dead(
     name: Name,
     limit: Limit = 100,
@@ -217,7 +216,7 @@ def dead(
     peek(name, "dead", None, limit, all_, table, gateway, timeout, json_)
 
 
-@group.command()
+@group.subcommand()
 def redrive(
     name: Name,
     job_id: Annotated[str | None, Argument(metavar="[ID]", help="Job id. Default: all dead jobs.")] = None,
@@ -239,7 +238,7 @@ def redrive(
     print(json.dumps({"redriven": redriven}) if json_ else f"redrove {count(redriven, 'job')}")
 
 
-@group.command()
+@group.subcommand()
 def cancel(
     name: Name,
     job_id: Annotated[str, Argument(metavar="ID", help="Job id.")],
@@ -259,7 +258,7 @@ def cancel(
     print(json.dumps({"id": job_id, "cancelled": True}) if json_ else "cancelled")
 
 
-@group.command()
+@group.subcommand()
 def purge(
     name: Name,
     dead: Annotated[bool, Option("--dead", help="Delete the dead jobs instead.")] = False,
@@ -289,12 +288,12 @@ def purge(
             jobs = f"{which} jobs"
             if job_group is not None:
                 jobs = f"{'dead jobs' if dead else 'jobs'} of group {printable(job_group)}"
-            typer.confirm(f"Permanently delete all {jobs} of {printable(name)}?", abort=True, err=True)
+            click.confirm(f"Permanently delete all {jobs} of {printable(name)}?", abort=True, err=True)
         deleted = queue.purge(dead=dead or OMITTED, group=_or_omitted(job_group))
     print(json.dumps({"deleted": deleted}) if json_ else f"deleted {count(deleted, 'job')}")
 
 
-@group.command()
+@group.subcommand()
 def pause(
     name: Name, table: OwnTable = None, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False
 ) -> None:
@@ -311,7 +310,7 @@ def pause(
         _print_settings(client, name, table, json_=json_)
 
 
-@group.command()
+@group.subcommand()
 def resume(
     name: Name, table: OwnTable = None, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False
 ) -> None:
@@ -326,7 +325,7 @@ def resume(
         _print_settings(client, name, table, json_=json_)
 
 
-@group.command("limit")
+@group.subcommand("limit")
 def limit_(
     name: Name,
     rate: Annotated[
@@ -374,7 +373,7 @@ def _table_of(client: Client, name: str) -> str:
     if names:
         return names[0]
     text = f"no table has jobs, consumers or limits of {printable(name)}; using the table {DEFAULT_QUEUE_TABLE}"
-    typer.echo(f"warning: {text}", err=True)
+    click.echo(f"warning: {text}", err=True)
     return DEFAULT_QUEUE_TABLE
 
 
@@ -396,11 +395,11 @@ def _connect(
         yield client
 
 
-group.command()(queue_moves.move)
-group.command()(queue_workers.workers)
-group.command()(queue_schedules.schedule)
-group.command()(queue_schedules.schedules)
-group.command()(queue_schedules.unschedule)
+group.subcommand()(queue_moves.move)
+group.subcommand()(queue_workers.workers)
+group.subcommand()(queue_schedules.schedule)
+group.subcommand()(queue_schedules.schedules)
+group.subcommand()(queue_schedules.unschedule)
 
 
 def _single(queues: Sequence[TableQueue]) -> TableQueue:
@@ -410,7 +409,7 @@ def _single(queues: Sequence[TableQueue]) -> TableQueue:
     default = next((queue for queue in queues if queue.table == DEFAULT_QUEUE_TABLE), None)
     if default is None:
         fail(f"the tables {names} have this queue", Exit.USAGE, "choose one with --table")
-    typer.echo(f"warning: the tables {names} have this queue; showing that of {default.table}", err=True)
+    click.echo(f"warning: the tables {names} have this queue; showing that of {default.table}", err=True)
     return default
 
 
@@ -451,4 +450,4 @@ def _print_stats(queues: Sequence[TableQueue], *, with_table: bool) -> None:
 def _warn_if_partial(queues: Sequence[TableQueue]) -> None:
     if partial := sum(queue.stats.partial for queue in queues):
         text = f"the numbers of {count(partial, 'queue')} are lower bounds; a longer --timeout counts more jobs"
-        typer.echo(f"warning: {text}", err=True)
+        click.echo(f"warning: {text}", err=True)

@@ -7,8 +7,8 @@ from functools import partial
 from typing import Annotated
 
 from flotta_runtime.config.addresses import check_address
-from typer import Argument, Option
 
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import Exit, duration_ms, explained, fail
 
 ADDRESS_HINT = "see `flotta status`; the worker uses the address of the module's client, by default FLOTTA_URL"

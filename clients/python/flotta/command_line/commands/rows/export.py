@@ -14,7 +14,6 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.requests.request_limits import SNAPSHOT_IDLE_MS
 from flotta_cluster.text_format import count
-from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta._sync.client import Client
@@ -28,6 +27,7 @@ from flotta.bulk.records.writing import write_records
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.rows.scan import End, Prefix, Start
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import Exit, KeyRange, duration_ms, explained, fail, find, gateway_hint, key_range
 from flotta.errors import FlottaError, UnavailableError
 from flotta.models import Consistency, Entry, Page

@@ -1,11 +1,4 @@
-"""The functions that implement `flotta put`, `flotta get` and `flotta del`.
-
-`fast_parser.py` calls them for simple command lines, and `keys.py` gives them to the parser of all commands. The import
-of that parser takes longer than a get, so this module does not import it.
-
-Arguments have the names of options: `if_version` is `--if-version`. `fast_parser.py` reads their types from the text of
-the annotations, and knows `bool`, `int | None` and `Path | None`; all others are strings.
-"""
+"""`flotta put`, `flotta get` and `flotta del`."""
 
 from __future__ import annotations
 
@@ -14,13 +7,15 @@ import os
 import sys
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Annotated, TypeVar
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 
 from flotta._async.client import AsyncClient
 from flotta._core.plain_text import shown
 from flotta._core.plaintext import TrustedAddress
+from flotta.command_line.commands.rows.keys import Gateway, IfVersion, Json, Key, Table, Timeout
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.endpoints import Endpoints
 from flotta.command_line.output import write_value
 from flotta.command_line.support import Exit, as_json, duration_ms, fail, find, run, value_bytes
@@ -35,20 +30,26 @@ NO_KEY_HINT = "`flotta scan --keys-only --prefix PREFIX` lists the keys with a p
 
 
 def put(
-    key: str,
-    value: str | None = None,
+    key: Key,
+    value: Annotated[
+        str | None, Argument(metavar="[VALUE]", help="The value. Default: read from --file or stdin.")
+    ] = None,
     *,
-    file: Path | None = None,
-    ttl: str | None = None,
-    expire_at: str | None = None,
-    keep_expiry: bool = False,
-    persist: bool = False,
-    if_version: int | None = None,
-    if_absent: bool = False,
-    table: str = DEFAULT_TABLE,
-    gateway: str | None = None,
-    timeout: str = "5s",
-    json_: bool = False,
+    file: Annotated[
+        Path | None, Option("--file", "-f", metavar="PATH", help="Read the value from a file; - is stdin.")
+    ] = None,
+    ttl: Annotated[str | None, Option("--ttl", metavar="TIME", help="Time to live, e.g. 90s, 15m or 7d.")] = None,
+    expire_at: Annotated[
+        str | None, Option("--expire-at", metavar="TIME", help="Expiry time, e.g. '2031-12-24 09:30' (local time).")
+    ] = None,
+    keep_expiry: Annotated[bool, Option("--keep-expiry", help="Keep the expiry time of an existing key.")] = False,
+    persist: Annotated[bool, Option("--persist", help="Never expire, even if the table has a default TTL.")] = False,
+    if_version: IfVersion = None,
+    if_absent: Annotated[bool, Option("--if-absent", help="Only if the key does not exist.")] = False,
+    table: Table = DEFAULT_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "5s",
+    json_: Json = False,
 ) -> None:
     """Store a value under a key.
 
@@ -93,15 +94,15 @@ def _expiry_time(text: str) -> datetime:
 
 
 def get(
-    key: str,
+    key: Key,
     *,
-    raw: bool = False,
-    eventual: bool = False,
-    head: bool = False,
-    table: str = DEFAULT_TABLE,
-    gateway: str | None = None,
-    timeout: str = "5s",
-    json_: bool = False,
+    raw: Annotated[bool, Option("--raw", help="Write the raw bytes, without a newline.")] = False,
+    eventual: Annotated[bool, Option("--eventual", help="Read from any replica; may be stale.")] = False,
+    head: Annotated[bool, Option("--head", help="Print the version and timestamps, not the value.")] = False,
+    table: Table = DEFAULT_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "5s",
+    json_: Json = False,
 ) -> None:
     """Print the value of a key.
 
@@ -134,13 +135,13 @@ def get(
 
 
 def delete(
-    key: str,
+    key: Key,
     *,
-    if_version: int | None = None,
-    table: str = DEFAULT_TABLE,
-    gateway: str | None = None,
-    timeout: str = "5s",
-    json_: bool = False,
+    if_version: IfVersion = None,
+    table: Table = DEFAULT_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "5s",
+    json_: Json = False,
 ) -> None:
     """Delete a key.
 

@@ -15,7 +15,6 @@ from typing import Annotated, Any, NoReturn
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.text_format import count
 from flotta_runtime import path_checks
-from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta._sync.client import Client
@@ -33,6 +32,7 @@ from flotta.bulk.unpacking import unpacked
 from flotta.command_line import record_flags
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import Exit, duration_ms, explained, fail, find, gateway_hint
 from flotta.errors import FlottaError
 

@@ -11,7 +11,6 @@ from typing import Annotated, Any
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.text_format import count
-from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta.bulk.progress import ProgressLine
@@ -19,6 +18,7 @@ from flotta.command_line.argument_checks import positive_limit
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.rows.scan import Prefix
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import Exit, explained, fail, find, gateway_hint, key_range, token_bytes, token_text
 from flotta.rewrite_progress import RewriteProgress
 

@@ -7,12 +7,12 @@ import sys
 from typing import Annotated
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from typer import Option
 
 from flotta._core.plain_text import shell_key, single_line
 from flotta._sync.scans import Scan
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
+from flotta.command_line.declarations import Option
 from flotta.command_line.support import (
     Exit,
     as_json,

@@ -10,7 +10,6 @@ from typing import Annotated, Any
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.txn_checks import put_of, step_key
 from flotta_proto.flotta import txn_pb2 as pb
-from typer import Argument
 
 from flotta._core import arguments
 from flotta._core.plain_text import shown, single_line
@@ -23,6 +22,7 @@ from flotta._sync.ranges.range_counts import may_hold_queues
 from flotta._sync.scans import Pager
 from flotta.bulk.fields import BadInput
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
+from flotta.command_line.declarations import Argument
 from flotta.command_line.gateway_calls import gateway_calls
 from flotta.command_line.support import Exit, as_json, fail
 from flotta.command_line.txn_files import read_txn_text, txn_of, with_file_field_names

@@ -21,13 +21,13 @@ from functools import partial
 from typing import Annotated, Any, Self, TextIO
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from typer import Argument, Option
 
 from flotta._core.plain_text import single_line
 from flotta._sync.watches.watches import Watch
 from flotta.changes import Change
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
+from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import (
     Exit,
     as_json,
