@@ -7,13 +7,13 @@ request may have started), 5 outcome unknown, 6 other failure.
 
 from __future__ import annotations
 
-import gc
 import os
 import re
 import sys
 from typing import TYPE_CHECKING
 
 from flotta_runtime.process.program import RESOLVER, RESOLVER_VARIABLE
+from flotta_runtime.process.startup_imports import without_collection
 
 if TYPE_CHECKING:
     from flotta.command_line.help_pages import GroupWithHelp
@@ -44,7 +44,8 @@ def main() -> None:
     words = sys.argv[1:]
     if words[:1] == ["help"]:
         words = [*words[1:], "--help"]
-    root = _prepare(words)
+    with without_collection():
+        root = _prepare(words)
     try:
         root(words)
     finally:
@@ -52,26 +53,18 @@ def main() -> None:
 
 
 def _prepare(words: list[str]) -> GroupWithHelp:
-    """Check the words, and import their command.
+    """Check the words, and import their command."""
+    from flotta.command_line.output import set_up_streams
 
-    What imports create lives until the exit. So the garbage collector is paused meanwhile, and skips it afterwards.
-    """
-    gc.disable()
-    try:
-        from flotta.command_line.output import set_up_streams
-
-        set_up_streams()
-        _check_completion_script()
-        _check_places(words)
-        root = build()
-        if words and not words[0].startswith("-"):
-            root.commands.get(words[0])
-        if words and words[0] in KEY_VERBS:
-            _check_dashes(words)
-        return root
-    finally:
-        gc.freeze()
-        gc.enable()
+    set_up_streams()
+    _check_completion_script()
+    _check_places(words)
+    if words and words[0] in KEY_VERBS:
+        _check_dashes(words)
+    root = build()
+    if words and not words[0].startswith("-"):
+        root.commands.get(words[0])
+    return root
 
 
 def _check_completion_script() -> None:

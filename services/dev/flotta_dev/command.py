@@ -10,6 +10,7 @@ from flotta.command_line.declarations import Option
 from flotta.command_line.support import Exit, fail
 from flotta.local_cluster import DATA_DIR_DEFAULT, DATA_VARIABLE
 from flotta_runtime.process.program import how_to_install, wrong_native
+from flotta_runtime.process.startup_imports import without_collection
 
 SETTINGS_OF_FLAGS = ("data_dir", "host", "gateway_port", "admin_port", "regatta_port", "shards", "log_level")
 """The command has flags for these settings, and always sets them: variables such as FLOTTA_DEV_SHARDS change nothing.
@@ -66,11 +67,12 @@ def dev(
     if reason := wrong_native():
         fail(f"`flotta dev` cannot start: {reason}", Exit.USAGE)
     try:
-        from flotta_runtime.config.settings_load import flag
-        from flotta_runtime.process import run
+        with without_collection():
+            from flotta_runtime.config.settings_load import flag
+            from flotta_runtime.process import run
 
-        from flotta_dev.app import start
-        from flotta_dev.settings import DevSettings
+            from flotta_dev.app import start
+            from flotta_dev.settings import DevSettings
     except ImportError as error:
         fail(f"`flotta dev` needs the server packages: {error}", Exit.USAGE, how_to_install("server"))
     ports = (str(gateway_port), str(admin_port), str(regatta_port))
