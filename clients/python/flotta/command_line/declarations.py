@@ -54,6 +54,12 @@ class _DescribedArgument(click.Argument):
         self.help = help
 
 
+class _BoundedInteger(click.IntRange):
+    """An integer with limits. click's error for other text would ask for an "integer range"."""
+
+    name = "integer"
+
+
 def command_settings(function: Callable[..., None]) -> dict[str, Any]:
     """The arguments for a click command or group that runs `function`."""
     hints = get_type_hints(function, include_extras=True)
@@ -93,7 +99,7 @@ def _click_type(kind: Any, minimum: int | None, maximum: int | None) -> Any:
     if get_origin(kind) is Literal:
         return click.Choice(get_args(kind))
     if minimum is not None or maximum is not None:
-        return click.IntRange(minimum, maximum)
+        return _BoundedInteger(minimum, maximum)
     return {str: click.STRING, int: click.INT, bool: click.BOOL, Path: click.Path(path_type=Path)}[kind]
 
 
