@@ -32,7 +32,7 @@ finally:
         ("get k", UNUSED_FOR_KEYS),
         ("put k v", UNUSED_FOR_KEYS),
         ("del k", UNUSED_FOR_KEYS),
-        ("--tls-server-name db1 get k", UNUSED_FOR_KEYS),
+        ("--config /dev/null get k", UNUSED_FOR_KEYS - {"tomllib"}),
         ("status --coordinators 127.0.0.1:1", UNUSED | {"flotta._async.client"}),
     ],
 )

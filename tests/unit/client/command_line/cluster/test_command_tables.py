@@ -121,7 +121,7 @@ def test_drop_needs_confirmation_on_a_terminal_or_yes(
     monkeypatch.setattr("flotta.command_line.commands.tables.is_terminal", lambda: True)
     assert "permanently deletes" in shell.run("table drop orders", code=1, stdin="n\n").stderr
     assert gateway.tables is not None and "orders" in gateway.tables.rows
-    assert shell.run("table drop orders", stdin="y\n").stdout.endswith("\norders is dropped\n")
+    assert shell.run("table drop orders", stdin="y\n").stdout == "orders is dropped\n"
     assert "there is no table 'orders'" in shell.run("table drop orders --yes", code=1).stderr
 
 
