@@ -387,7 +387,7 @@ async def groups(target, count):
     return "as stated"
 
 
-@check("keys per put_many")
+@check("keys per atomic put_many")
 async def put_many(target, count, count_if_absent):
     for limit, if_absent in ((count, False), (count_if_absent, True)):
         table, rows = await target.new_table(), make_rows(limit)

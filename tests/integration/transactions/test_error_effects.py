@@ -6,7 +6,7 @@ from unittest import mock
 import flotta
 import pytest
 from flotta import Effect, OutcomeUnknownError, UnavailableError
-from flotta._sync.calls import Calls
+from flotta._sync.commits import batch_writer
 from flotta._sync.locks import Locks
 from flotta._sync.transactions.function_runs import FunctionRun
 from flotta.primatomic_errors import Unavailable
@@ -51,9 +51,13 @@ def test_later_error_does_not_hide_a_commit_in_doubt(client):
 
 
 def test_first_error_of_delete_many_does_not_hide_a_deletion_in_doubt(client):
-    results = [UnavailableError("no leader"), OutcomeUnknownError("no answer")]
-    with mock.patch.object(Calls, "batch", return_value=results), pytest.raises(UnavailableError) as caught:
-        client.delete_many(["a", "b"])
+    def fail(_calls, _method, request, *_, **__):
+        is_first = request.txn.success[0].delete.key == b"0"
+        raise UnavailableError("no leader") if is_first else OutcomeUnknownError("no answer")
+
+    client.delete_many(["0"])  # with a known layout, the batches go together
+    with mock.patch.object(batch_writer, "until_known", fail), pytest.raises(OutcomeUnknownError) as caught:
+        client.delete_many(map(str, range(1_500)))
     assert caught.value.effect is Effect.UNKNOWN
 
 

@@ -118,7 +118,7 @@ def test_calls_of_several_steps_do_not_promise_that_nothing_was_done(client):
     client.set_table_options("sealed", read_only=True)
     calls = [
         (Effect.NONE, lambda: table.delete("a")),
-        (Effect.PARTIAL, lambda: table.delete_many(list("abcd"))),
+        (Effect.NONE, lambda: table.delete_many(list("abcd"))),
         (Effect.PARTIAL, lambda: table.delete_range(everything=True, count=False)),
         (Effect.PARTIAL, lambda: table.rewrite(lambda value: b"w")),
     ]

@@ -1,8 +1,11 @@
 """`put_many` sends its rows once, and keeps its guarantees when the layout that it remembers is stale."""
 
+import re
+
 import pytest
 from flotta import AlreadyExistsError, InvalidArgumentError, PayloadTooLargeError
 from flotta._async.commits import bulk_puts
+from flotta._async.commits.transactions import COMMIT
 
 from tests.simulation.queues.schedule_sites import site_of
 
@@ -36,7 +39,7 @@ def sent(site, table, monkeypatch):
     exchange = cluster.exchange
 
     def record(self, method, request, *arguments, **options):
-        if method is bulk_puts.COMMIT:
+        if method is COMMIT:
             counts.append(len(request.txn.success))
         return exchange(self, method, request, *arguments, **options)
 
@@ -85,6 +88,6 @@ def test_an_oversized_entry_changes_no_shard(site, table):
     site.run(site.client.set_table_options("rows", value_bytes_max=100))
     site.calm.wait(2_000)
     for entry, error in (({b"k": bytes(101)}, PayloadTooLargeError), ({bytes(1_025): b""}, InvalidArgumentError)):
-        with pytest.raises(error, match=r"success\[40\]"):
+        with pytest.raises(error, match=re.escape(f"entries[{next(iter(entry))!r:.80}]")):
             site.run(table.put_many(dict.fromkeys(KEYS, b"new") | entry, atomic=False))
         assert stored(site, table) == dict.fromkeys(KEYS, b"old")

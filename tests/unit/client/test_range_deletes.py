@@ -36,7 +36,7 @@ class PagedConnections(ClientState):
         number = int(request.page_token or b"0")
         token = b"%d" % (number + 1) if number + 1 < PAGES else b""
         entries = [KeyValue(key=b"k%d" % number, version=1)]
-        response = ScanResponse(status=Status(code=Status.OK), entries=entries, next_page_token=token)
+        response = ScanResponse(status=Status(code=Status.OK), entries=entries, count=1, next_page_token=token)
         return ScanReply(response.SerializeToString())
 
     async def exchange(self, _method: Any, _request: Any, attempts: Attempts, **_: Any) -> Any:
@@ -52,7 +52,7 @@ def calls_to(cluster: PagedConnections) -> AsyncCalls:
 async def test_each_request_of_a_deletion_has_the_whole_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = PagedConnections()
     monkeypatch.setattr("time.monotonic", lambda: len(cluster.deadlines_s))  # each request takes a second
-    assert await range_deletes.delete_range(calls_to(cluster), KeyRange(b"k"), 2_000) == PAGES
+    assert await range_deletes.delete_range(calls_to(cluster), KeyRange(b"k"), 2_000, None) == PAGES
     assert cluster.deadlines_s == [began_s + 2 for began_s in range(PAGES + 1)]
 
 

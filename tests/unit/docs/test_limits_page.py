@@ -63,7 +63,7 @@ LIMITS = {
     f"{size(reply_memory.SMALL_BYTES)}, {size(reply_memory.SMALL_LIMIT_BYTES)} for smaller ones",
     "conditions and steps per transaction": f"{txn_checks.STEPS_MAX:,}, "
     f"including at most {txn_checks.RANGES_MAX:,} ranges",
-    "keys per `put_many`": f"{txn_checks.STEPS_MAX:,}, or {txn_checks.STEPS_MAX // 2:,} with `if_absent`",
+    "keys per atomic `put_many`": f"{txn_checks.STEPS_MAX:,}, or {txn_checks.STEPS_MAX // 2:,} with `if_absent`",
     "data read by its ranges": f"{txn_limits.RANGE_ROWS_MAX:,} rows, {size(txn_limits.READ_BYTES_MAX)}",
     "rows returned by a conditional commit": f"{size(txn_limits.ANSWER_BYTES_MAX)}, "
     f"or {size(txn_limits.KEPT_ANSWER_BYTES_MAX)} if it writes",

@@ -7,14 +7,12 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, cast
 
-from flotta_cluster.error_info import Effect
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_proto.kvdb import gateway_pb2 as pb
 
 from flotta._async.connections import AsyncConnections
 from flotta._async.gateways import AsyncGateways
 from flotta._core import arguments
-from flotta._core.error_fields import in_steps, with_effect
 from flotta._core.expiry import Expiry, expiry_of
 from flotta._core.messages import (
     Request,
@@ -62,7 +60,7 @@ class AsyncCalls:
         self.timeout_ms = arguments.timeout_ms(timeout_ms)
         self.ids = ids
         self.values = values
-        self._session = session
+        self.session = session
 
     @property
     def cluster(self) -> AsyncGateways:
@@ -85,7 +83,7 @@ class AsyncCalls:
 
     def continued(self, flow: FlowKey | None = None) -> AsyncCalls:
         """A copy whose requests belong to a call that has begun (`Attempts.has_begun`), in this flow."""
-        calls = AsyncCalls(self.connections, self.timeout_ms, self.ids, self._session, self.table, self.values)
+        calls = AsyncCalls(self.connections, self.timeout_ms, self.ids, self.session, self.table, self.values)
         calls._has_begun = True
         calls._flow = flow
         return calls
@@ -140,8 +138,8 @@ class AsyncCalls:
             )
         given = self.connections.scope_operations(given)
         requests = requests_of(given, self.ids)
-        if self._session is not None:
-            self._session.prepare(requests)
+        if self.session is not None:
+            self.session.prepare(requests)
         attempts = self.attempts(timeout_ms)
 
         async def send(positions: Sequence[int]) -> list[Response]:
@@ -208,7 +206,7 @@ class AsyncCalls:
         values = self.decoder(template.head_only)
         distinct = list(dict.fromkeys(keys))
         received = None
-        if self._session is None:  # a session needs a message for each key
+        if self.session is None:  # a session needs a message for each key
             received = await cluster.get_many(self.table, template, distinct, attempts)
             with suppress(RateLimitedError):  # those gets are retried below
                 return _entries_of(keys, dict(zip(distinct, received, strict=True)), values)
@@ -220,8 +218,8 @@ class AsyncCalls:
     ) -> list[pb.GetResponse | FlottaError]:
         """The final response to each request, or the error of its retry. `received` is as in `send_all`."""
         cluster = self.cluster
-        if self._session is not None:
-            self._session.prepare(requests)
+        if self.session is not None:
+            self.session.prepare(requests)
 
         async def send(positions: Sequence[int]) -> list[Response]:
             return await cluster.call_many(self.table, [requests[position] for position in positions], attempts)
@@ -230,19 +228,6 @@ class AsyncCalls:
             return response, self._must_resend("", requests[position], response, attempts)
 
         return await self.send_all(len(requests), send, settle, attempts, received)
-
-    async def delete_many(self, keys: Sequence[bytes], timeout_ms: Duration | None) -> int:
-        """Delete any number of keys, in several batches. Returns how many existed. The first error is raised."""
-        existed = 0
-        with in_steps():
-            for start in range(0, len(keys), BATCH_ITEMS):
-                calls = self.continued() if start else self
-                results = await calls.batch([Delete(key) for key in keys[start : start + BATCH_ITEMS]], timeout_ms)
-                if failures := [result for result in results if isinstance(result, FlottaError)]:
-                    is_in_doubt = any(failure.effect is Effect.UNKNOWN for failure in failures)
-                    raise with_effect(failures[0], Effect.UNKNOWN if is_in_doubt else Effect.PARTIAL)
-                existed += sum(result is not None for result in results)
-        return existed
 
     async def send_all(
         self,
@@ -299,8 +284,8 @@ class AsyncCalls:
 
     async def send(self, request: Request, own_id: str, timeout_ms: Duration | None) -> Any:
         """The response to one request. `own_id`: the request id that the caller gave, which is never replaced."""
-        if self._session is not None:
-            self._session.prepare((request,))
+        if self.session is not None:
+            self.session.prepare((request,))
         attempts = self.attempts(timeout_ms)
         cluster = self.connections.here()
         while True:
@@ -323,10 +308,10 @@ class AsyncCalls:
     def _forget(self, requests: Iterable[Request]) -> None:
         """Make the session's next read of each written shard STRONG: a write without an answer may have been done, at a
         revision that the session does not know."""
-        if self._session is not None:
+        if self.session is not None:
             for request in requests:
                 if not isinstance(request, pb.GetRequest):
-                    self._session.forget(request.key)
+                    self.session.forget(request.key)
 
     def _must_resend(self, own_id: str, request: Any, response: Any, attempts: Attempts) -> bool:
         """Whether the request was changed and is to be sent again. A write has another request id then, because a
@@ -337,7 +322,7 @@ class AsyncCalls:
                 self.ids.heard(response)
             elif renewed_id(self.ids, request, response, attempts):
                 return True
-        return self._session is not None and self._session.is_ahead(request, response)
+        return self.session is not None and self.session.is_ahead(request, response)
 
 
 def _entries_of(

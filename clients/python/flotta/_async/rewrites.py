@@ -11,42 +11,36 @@ Invariants:
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
-from functools import partial
 from typing import Any
 
-from flotta_cluster.error_info import Effect
-from flotta_cluster.hashing import table_of
 from flotta_cluster.requests.range_rules import FIRST_KEY, KeyRange
 from flotta_cluster.text_format import count
 from flotta_proto.flotta.kv_pb2 import ScanRequest
-from flotta_proto.flotta.txn_pb2 import CommitResponse
-from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async.calls import AsyncCalls
-from flotta._async.commits.bulk_puts import SHARDS_AT_ONCE
-from flotta._async.commits.transactions import answer_to
+from flotta._async.commits.batch_writer import AsyncBatchWriter
 from flotta._async.indexes.class_checks import check_class
-from flotta._async.primitives import Event, run_all
+from flotta._async.primitives import Event
 from flotta._async.ranges.bound_checks import check_written_bounds
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.transactions.transact import transact
 from flotta._async.transactions.transaction import AsyncTransaction
 from flotta._core import arguments
+from flotta._core.batch_plan import Result, halves
 from flotta._core.error_fields import in_steps
-from flotta._core.messages import PAGE_ROWS, raise_unless_ok
-from flotta._core.rewrite_plan import Converter, Edit, Placement, application_rows, key_after, txn_of
+from flotta._core.messages import PAGE_ROWS
+from flotta._core.rewrite_plan import Converter, Edit, EditCommits, application_rows, key_after
 from flotta._core.transactions.running_functions import outside_transaction
 from flotta._interruptions import is_interruption
-from flotta.errors import DuplicateError, FlottaError, InvalidArgumentError, RewriteError
+from flotta.errors import DuplicateError, InvalidArgumentError, RewriteError
 from flotta.models import Duration, Entry
 from flotta.rewrite_progress import RewriteProgress
 
 FAILURES_KEPT = 100
 FAILURES_IN_MESSAGE = 3
 PAGES_PER_S = 10  # with a rate, so that the load is even
-_REFUSALS = (Status.INVALID_ARGUMENT, Status.PRECONDITION_FAILED, Status.PAYLOAD_TOO_LARGE)  # one row may be the cause
 
 
 class AsyncRewrite:
@@ -67,7 +61,7 @@ class AsyncRewrite:
         self._converter = Converter(function, calls.values)
         self._on_error = on_error
         self._timeout_ms = timeout_ms
-        self._placement = Placement()
+        self._writer = AsyncBatchWriter(self._raw_calls, timeout_ms)
         self._changed = 0
         self._failed = 0
         self._failures: dict[bytes, Exception] = {}
@@ -127,41 +121,19 @@ class AsyncRewrite:
                 raise
             return error
 
-    async def _write(self, edits: list[Edit]) -> None:
-        pending = self._placement.group(edits)
+    async def _write(self, edits: Sequence[Edit]) -> None:
+        pending = [edits]
         while pending:
-            batches = pending[-SHARDS_AT_ONCE:]  # depth first, so that a refusal of all writes is raised early
-            del pending[-SHARDS_AT_ONCE:]
-            for batch, response in zip(batches, await self._commit_all(batches), strict=True):
-                if response.shard_count and response.status.shard_id:
-                    self._placement = Placement(table_of(response.status.shard_id), response.shard_count)
-                if response.status.code == Status.OK and response.succeeded:
-                    self._changed += len(batch)
-                elif len(batch) == 1:
-                    await self._write_alone(batch[0].stored.key)
-                elif response.status.code == Status.OK:
-                    pending += await self._reread(batch)
+            commits = EditCommits(pending.pop())
+            async for outcome in self._writer.write(commits.keys, commits.txn_of, commits.size_of):
+                if outcome.result is Result.COMMITTED:
+                    self._changed += len(outcome.keys)
+                elif len(outcome.keys) == 1:
+                    await self._write_alone(outcome.keys[0])
                 else:
-                    pending += self._placement.divide(batch)
+                    pending += await self._reread(commits.edits_of(outcome.keys))
 
-    async def _commit_all(self, batches: list[list[Edit]]) -> list[CommitResponse]:
-        """Raises an error only after all commits have ended."""
-
-        async def commit(batch: list[Edit]) -> CommitResponse | FlottaError:
-            try:
-                response = await answer_to(self._raw_calls, txn_of(batch), self._raw_calls.attempts(self._timeout_ms))
-                if response.status.code not in _REFUSALS:
-                    raise_unless_ok(response.status)
-            except FlottaError as error:
-                return error
-            return response
-
-        outcomes = await run_all([partial(commit, batch) for batch in batches])
-        if errors := [outcome for outcome in outcomes if isinstance(outcome, FlottaError)]:
-            raise max(errors, key=lambda error: error.effect is Effect.UNKNOWN)
-        return [outcome for outcome in outcomes if isinstance(outcome, CommitResponse)]
-
-    async def _reread(self, batch: list[Edit]) -> list[list[Edit]]:
+    async def _reread(self, batch: list[Edit]) -> list[Sequence[Edit]]:
         """The batches to send after a conflict. Rows that have changed may be hot, so they go separately."""
         rows = await self._raw_calls.get_many([edit.stored.key for edit in batch], lambda: self._timeout_ms)
         current = []
@@ -173,7 +145,7 @@ class AsyncRewrite:
                 current.append(edit)
             else:
                 overwritten.append(row)
-        return self._placement.divide(current) + self._placement.divide(self._convert(overwritten))
+        return halves(current) + halves(self._convert(overwritten))
 
     async def _write_alone(self, key: bytes) -> None:
         async def write(t: AsyncTransaction[bytes]) -> Edit | Exception | None:

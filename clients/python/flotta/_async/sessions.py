@@ -201,11 +201,13 @@ class AsyncKeyCalls(Generic[V]):
 
     @observed("delete_many", rows=int)
     async def delete_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> int:
-        """Delete any number of keys, batched as in `get_many`. Returns how many existed. This is not atomic: after an
-        error, some keys may have been deleted."""
+        """Delete any number of keys, in batches. Returns how many existed. This is not atomic: after an error, some
+        keys may have been deleted. `timeout_ms` applies to each step."""
+        from flotta._async.commits import bulk_deletes
+
         names = arguments.keys(keys)
         note_keys(names)
-        return await self._calls.delete_many(names, timeout_ms)
+        return await bulk_deletes.delete_many(self._calls, names, timeout_ms)
 
     @observed("pop", rows=one_row)
     async def pop(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:

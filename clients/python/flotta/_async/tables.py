@@ -2,35 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.omitted import OMITTED
 
 from flotta._async.calls import AsyncCalls
-from flotta._async.handles import name_of_index
-from flotta._async.observed_methods import observed, on_named_index, one_row
-from flotta._async.ranges.bound_checks import checking_bounds
-from flotta._async.ranges.range_counts import count_range
-from flotta._async.ranges.typed_scans import filtered
-from flotta._async.scans import AsyncPager, AsyncScan
-from flotta._async.sessions import AsyncKeyCalls, AsyncSession
-from flotta._core.arguments import callback, data, flag, one_key
-from flotta._core.error_fields import in_steps, raise_failures
+from flotta._async.observed_methods import observed, one_row
+from flotta._async.sessions import AsyncSession
+from flotta._async.table_bulk import AsyncBulkCalls
+from flotta._async.table_indexes import AsyncIndexCalls
+from flotta._async.table_ranges import AsyncRangeCalls
+from flotta._core.arguments import data, flag, one_key
+from flotta._core.error_fields import raise_failures
 from flotta._core.expiry import NEVER, touched_expiry, updated_expiry
-from flotta._core.key_ranges import checked_deletion, checked_limit, checked_prefix, checked_range, checked_rewrite
-from flotta._core.messages import page_token, scan_request, sizes
-from flotta._core.paging.queue_filter import queue_filter_for
-from flotta._observers.running_calls import note_keys, note_rows
-from flotta.errors import DecodeError, NoIndexError
-from flotta.models import Call, Consistency, Data, Duration, IndexField, IndexInfo, Instant, V
-from flotta.rewrite_progress import RewriteProgress
+from flotta._core.key_ranges import checked_prefix
+from flotta.models import Call, Data, Duration, Instant, V
 
 if TYPE_CHECKING:
     from flotta._async.commits.conditional import AsyncConditional
-    from flotta._async.indexes.indexes import AsyncIndex
     from flotta._async.snapshots import AsyncSnapshot
     from flotta._async.transactions.transaction import AsyncTransaction
     from flotta._async.watches.live import AsyncLive
@@ -39,7 +31,7 @@ if TYPE_CHECKING:
 R = TypeVar("R")
 
 
-class AsyncTable(AsyncKeyCalls[V]):
+class AsyncTable(AsyncBulkCalls[V], AsyncIndexCalls[V], AsyncRangeCalls[V]):
     """A table, returned by `AsyncClient.table`. It shares its client's connections and is closed with the client.
     `name` is its name."""
 
@@ -51,201 +43,6 @@ class AsyncTable(AsyncKeyCalls[V]):
         """Start a session. Its reads can be served by any replica, yet reflect everything the session has written or
         read."""
         return AsyncSession(self._calls.in_session())
-
-    @overload
-    def scan(
-        self,
-        prefix: Data = OMITTED,
-        *,
-        start: Data = OMITTED,
-        end: Data = OMITTED,
-        reverse: bool = False,
-        limit: int | None = None,
-        offset: int | None = 0,
-        keys_only: Literal[False] = False,
-        consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration | None = None,
-        page_size: int | None = 0,
-        token: bytes | str | None = None,
-        on_decode_error: Callable[[DecodeError], object] | None = None,
-        timeout_ms: Duration | None = None,
-    ) -> AsyncScan[V]: ...
-
-    @overload
-    def scan(
-        self: AsyncTable[bytes],
-        prefix: Data = OMITTED,
-        *,
-        start: Data = OMITTED,
-        end: Data = OMITTED,
-        reverse: bool = False,
-        limit: int | None = None,
-        offset: int | None = 0,
-        keys_only: bool = False,
-        consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration | None = None,
-        page_size: int | None = 0,
-        token: bytes | str | None = None,
-        on_decode_error: Callable[[DecodeError], object] | None = None,
-        timeout_ms: Duration | None = None,
-    ) -> AsyncScan[bytes]: ...
-
-    @overload
-    def scan(
-        self,
-        prefix: Data = OMITTED,
-        *,
-        start: Data = OMITTED,
-        end: Data = OMITTED,
-        reverse: bool = False,
-        limit: int | None = None,
-        offset: int | None = 0,
-        keys_only: bool = False,
-        consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration | None = None,
-        page_size: int | None = 0,
-        token: bytes | str | None = None,
-        on_decode_error: Callable[[DecodeError], object] | None = None,
-        timeout_ms: Duration | None = None,
-    ) -> AsyncScan[V | None]: ...
-
-    def scan(
-        self,
-        prefix: Data = OMITTED,
-        *,
-        start: Data = OMITTED,
-        end: Data = OMITTED,
-        reverse: bool = False,
-        limit: int | None = None,
-        offset: int | None = 0,
-        keys_only: bool = False,
-        consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration | None = None,
-        page_size: int | None = 0,
-        token: bytes | str | None = None,
-        on_decode_error: Callable[[DecodeError], object] | None = None,
-        timeout_ms: Duration | None = None,
-    ) -> AsyncScan[Any]:
-        """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order. Omit an argument to
-        set no such bound: an empty one raises InvalidArgumentError. So does a bound that does not start with `prefix`,
-        one of another type than the rows' keys, and an only bound whose tag `prefix` lacks.
-
-        `reverse` scans in descending order. `limit` caps the number of entries, and is at least 1. `keys_only` omits
-        the values. `offset` skips so many entries first; its cost grows with it, and it cannot go with `token`.
-
-        Entries are fetched in pages as you iterate. `page_size` is the maximum number of entries per page; 0 lets the
-        gateway decide. Within a page, each shard is read at a single point in time; different shards and pages are read
-        at different times. Pass a page's `token` or `token_text` to resume after that page. The last page's token is
-        empty, and raises InvalidArgumentError. `timeout_ms` applies to each page.
-
-        A value that does not fit the table's type raises DecodeError. That fails the whole page. With
-        `on_decode_error`, the scan passes the error to that function instead, and skips the row, which does not count
-        toward `limit`. A table with a type leaves out the rows of its queues.
-        """
-        limit, page_size = sizes(limit, page_size)
-        keys = checked_range(prefix, start, end)
-        request = scan_request(*keys, reverse=reverse, consistency=consistency, max_staleness_ms=max_staleness_ms)
-        if keys_only:
-            request.keys_only = True
-        if resumed_at := page_token(token):
-            request.page_token = resumed_at
-        pager = checking_bounds(AsyncPager(self._calls, timeout_ms), keys)
-        pager = filtered(pager, queue_filter_for(request, self._calls.values))
-        return AsyncScan(pager.observed_as("scan"), request, limit, page_size, on_decode_error, offset)
-
-    @observed("count", rows=int)
-    async def count(
-        self,
-        prefix: Data = OMITTED,
-        *,
-        start: Data = OMITTED,
-        end: Data = OMITTED,
-        limit: int | None = None,
-        everything: bool = False,
-        consistency: Consistency = Consistency.STRONG,
-        max_staleness_ms: Duration | None = None,
-        timeout_ms: Duration | None = None,
-    ) -> int:
-        """The number of keys in a range, which is given as for `scan`, up to `limit`. `timeout_ms` applies to each
-        page.
-
-        The rows of queues count only with `everything` and no bounds. `everything` also lets an only bound that has a
-        tag reach other tags.
-        """
-        keys = checked_range(prefix, start, end, everything=everything)
-        request = scan_request(*keys, consistency=consistency, max_staleness_ms=max_staleness_ms)
-        pager = AsyncPager(self._calls, timeout_ms)
-        return await count_range(pager, request, checked_limit(limit), everything=everything)
-
-    def index(self, name: str | IndexInfo | AsyncIndex[Any]) -> AsyncIndex[V]:
-        """Return a secondary index of the table, without checking that it exists."""
-        from flotta._async.indexes.indexes import AsyncIndex  # most programs have none
-
-        return AsyncIndex(self._calls, name_of_index(self._calls, name))
-
-    @observed("create_index", on_named_index)
-    async def create_index(
-        self,
-        name: str | IndexInfo | AsyncIndex[Any],
-        fields: Sequence[str | IndexField],
-        *,
-        unique: bool = False,
-        strict: bool | None = None,
-        exist_ok: bool = False,
-        wait: bool = True,
-        on_progress: Callable[[IndexInfo], object] | None = None,
-        timeout_ms: Duration | None = None,
-    ) -> AsyncIndex[V]:
-        """Create a secondary index over one to four fields of the table's JSON values. The table keeps serving.
-
-        A field is a path such as `address.city`, or `$created`, `$updated` or `$tag`. If the table's type does not
-        declare it, pass an `IndexField`.
-
-        With `unique`, a write that repeats another row's values raises DuplicateError; nulls are exempt. The table must
-        have one shard, or the index must begin with `$tag`.
-
-        A new index is strict: the cluster refuses a row that does not fit it, from any client, and the build fails if
-        one exists. Both raise InvalidArgumentError. With `strict=False`, such rows are accepted, and queries skip them.
-
-        Raises AlreadyExistsError if the name is taken, unless `exist_ok` is set and the definition is the same. Then an
-        index that is not strict takes the given `strict` in place. Without `strict`, one from release 0.10.0 or earlier
-        becomes strict if all rows fit it. With `wait`, the call ends with `AsyncIndex.wait`, which gets `on_progress`
-        and `timeout_ms`.
-
-        If a validator, an alias or a default factory can supply an indexed field, the call first scans the table, also
-        with `exist_ok`. It raises InvalidArgumentError for a row that the class reads differently than it is stored:
-        run `rewrite`. It also refuses to index a number or a time as text.
-
-        Pass an `IndexField` with the stored type if a serializer stores another type. You also need one if a field such
-        as `address.city` has one default when `address` is missing, and another when only `city` is.
-        """
-        index = self.index(name)
-        attempts = self._calls.attempts(timeout_ms)
-        if on_progress is not None:
-            callback("on_progress", on_progress, "that takes an IndexInfo")
-        await index._create(fields, unique, strict, flag("exist_ok", exist_ok), attempts)
-        if wait:
-            with in_steps():  # the index exists, and its build continues
-                await index._finish_creation(on_progress, timeout_ms and attempts.left_s() * 1000)
-        return index
-
-    @observed("indexes")
-    async def indexes(self, *, timeout_ms: Duration | None = None) -> list[IndexInfo]:
-        """List the table's secondary indexes, ordered by name."""
-        from flotta._async.indexes.indexes import list_indexes
-
-        return await list_indexes(self._calls, timeout_ms)
-
-    @observed("drop_index", on_named_index)
-    async def drop_index(
-        self, name: str | IndexInfo | AsyncIndex[Any], *, missing_ok: bool = False, timeout_ms: Duration | None = None
-    ) -> None:
-        """Drop an index, or cancel its build. Raises NoIndexError if it does not exist, unless `missing_ok` is set."""
-        try:
-            await self.index(name)._drop(self._calls.attempts(timeout_ms))
-        except NoIndexError:
-            if not missing_ok:
-                raise
 
     def snapshot(self, *, strict: bool = True, timeout_ms: Duration | None = None) -> AsyncSnapshot[V]:
         """Take a point-in-time snapshot of the table. Use it as `async with table.snapshot() as view`, and read from
@@ -427,67 +224,6 @@ class AsyncTable(AsyncKeyCalls[V]):
         updated: V | None = await transact.update(self._calls, key, function, default, expiry, timeout_ms)
         return updated
 
-    @overload
-    async def rewrite(
-        self: AsyncTable[bytes],
-        function: Callable[[bytes], Data],
-        prefix: Data = OMITTED,
-        *,
-        start: Data = OMITTED,
-        end: Data = OMITTED,
-        dry_run: bool = False,
-        rate: int | None = None,
-        on_progress: Callable[[RewriteProgress], object] | None = None,
-        on_error: Callable[[bytes, Exception], object] | None = None,
-        timeout_ms: Duration | None = None,
-    ) -> RewriteProgress: ...
-
-    @overload
-    async def rewrite(
-        self,
-        function: Callable[[V], V],
-        prefix: Data = OMITTED,
-        *,
-        start: Data = OMITTED,
-        end: Data = OMITTED,
-        dry_run: bool = False,
-        rate: int | None = None,
-        on_progress: Callable[[RewriteProgress], object] | None = None,
-        on_error: Callable[[bytes, Exception], object] | None = None,
-        timeout_ms: Duration | None = None,
-    ) -> RewriteProgress: ...
-
-    @observed("rewrite")
-    async def rewrite(
-        self,
-        function: Callable[[Any], Any],
-        prefix: Data = OMITTED,
-        *,
-        start: Data = OMITTED,
-        end: Data = OMITTED,
-        dry_run: bool = False,
-        rate: int | None = None,
-        on_progress: Callable[[RewriteProgress], object] | None = None,
-        on_error: Callable[[bytes, Exception], object] | None = None,
-        timeout_ms: Duration | None = None,
-    ) -> RewriteProgress:
-        """Like `update`, for every key that starts with `prefix` and lies in [start, end). No concurrent write is lost.
-        Unchanged rows are not written, and the rows of queues are skipped.
-
-        `function` must be idempotent, because it can be given its own result. With `dry_run`, nothing is written.
-        `rate` limits the rows read per second; None means no limit. `on_progress` is called after each page, and
-        `timeout_ms` applies to each request.
-
-        A row fails if it cannot be decoded, `function` raises, or the new value is refused. The call continues, and
-        raises RewriteError at the end, unless `on_error` takes each key and error. After any other error, some rows may
-        have been written: call it again, or pass the last progress's `next_key` as `start`.
-        """
-        from flotta._async.rewrites import AsyncRewrite
-
-        rewrite = AsyncRewrite(self._calls, function, on_error, timeout_ms)
-        request = scan_request(*checked_rewrite(prefix, start, end))
-        return await rewrite.run(request, flag("dry_run", dry_run), rate, on_progress)
-
     def conditional(self) -> AsyncConditional[V]:
         """Build a conditional commit, which needs no prior read:
         `table.conditional().if_exists("n").increment("n").commit()`."""
@@ -532,69 +268,6 @@ class AsyncTable(AsyncKeyCalls[V]):
         if not return_errors:
             raise_failures("calls", results, lambda _: True)
         return results
-
-    @overload
-    async def put_many(
-        self,
-        entries: Mapping[Any, V],
-        *,
-        ttl_ms: Duration | None = None,
-        expire_at: Instant | Mapping[Any, Instant | None] | None = None,
-        keep_expiry: bool = False,
-        persist: bool = False,
-        if_absent: bool = False,
-        atomic: bool = True,
-        timeout_ms: Duration | None = None,
-    ) -> None: ...
-
-    @overload
-    async def put_many(
-        self: AsyncTable[bytes],
-        entries: Mapping[Any, Data],
-        *,
-        ttl_ms: Duration | None = None,
-        expire_at: Instant | Mapping[Any, Instant | None] | None = None,
-        keep_expiry: bool = False,
-        persist: bool = False,
-        if_absent: bool = False,
-        atomic: bool = True,
-        timeout_ms: Duration | None = None,
-    ) -> None: ...
-
-    @observed("put_many")
-    async def put_many(
-        self,
-        entries: Mapping[Any, V | Data],  # keys are Data; `Mapping[Data, …]` would refuse a dict whose keys are all str
-        *,
-        ttl_ms: Duration | None = None,
-        expire_at: Instant | Mapping[Any, Instant | None] | None = None,
-        keep_expiry: bool = False,
-        persist: bool = False,
-        if_absent: bool = False,
-        atomic: bool = True,
-        timeout_ms: Duration | None = None,
-    ) -> None:
-        """Store many values atomically. With `if_absent`, raises AlreadyExistsError instead if any of the keys exists.
-
-        The keys expire as in `put`. `expire_at` may also map each key to its own time, or to None if the other
-        arguments apply to that key.
-
-        A call is limited to 16 MiB and 10,000 values (5,000 with `if_absent`). Across shards, the limits are 4 MiB and
-        64 shards. Above those, or where transactions across shards are not available, such as on a mirror, the call
-        raises InvalidArgumentError and writes nothing.
-
-        `atomic=False` writes each shard separately, without the limits across shards: after an error, the values for
-        other shards may have been stored. It locks nothing, so calls with common keys do not queue. `timeout_ms`
-        then applies to each step of 16 shards.
-        """
-        from flotta._async.commits import bulk_puts
-
-        if isinstance(entries, Mapping):
-            note_keys(entries)
-        times, shared_time = (expire_at, None) if isinstance(expire_at, Mapping) else (None, expire_at)
-        expiry = self._calls.expiry(ttl_ms, shared_time, keep_expiry, persist)
-        await bulk_puts.put_many(self._calls, entries, expiry, times, if_absent, atomic, timeout_ms)
-        note_rows(len(entries))
 
     @observed("increment", rows=one_row)
     async def increment(
@@ -649,72 +322,6 @@ class AsyncTable(AsyncKeyCalls[V]):
         from flotta._async.commits import transactions
 
         return await transactions.touch(self._calls, key, NEVER, timeout_ms)
-
-    @overload
-    async def delete_range(
-        self,
-        prefix: Data = OMITTED,
-        *,
-        start: Data = OMITTED,
-        end: Data = OMITTED,
-        count: Literal[True] = True,
-        everything: bool = False,
-        timeout_ms: Duration | None = None,
-    ) -> int: ...
-
-    @overload
-    async def delete_range(
-        self,
-        prefix: Data = OMITTED,
-        *,
-        start: Data = OMITTED,
-        end: Data = OMITTED,
-        count: Literal[False],
-        everything: bool = False,
-        timeout_ms: Duration | None = None,
-    ) -> None: ...
-
-    @overload
-    async def delete_range(
-        self,
-        prefix: Data = OMITTED,
-        *,
-        start: Data = OMITTED,
-        end: Data = OMITTED,
-        count: bool,
-        everything: bool = False,
-        timeout_ms: Duration | None = None,
-    ) -> int | None: ...
-
-    @observed("delete_range", rows=lambda count: count)
-    async def delete_range(
-        self,
-        prefix: Data = OMITTED,
-        *,
-        start: Data = OMITTED,
-        end: Data = OMITTED,
-        count: bool = True,
-        everything: bool = False,
-        timeout_ms: Duration | None = None,
-    ) -> int | None:
-        """Delete the keys that start with `prefix` and lie in [start, end). Returns the number deleted.
-
-        The range is given as for `scan`, and needs a prefix or both bounds. With `everything`, it may have one bound or
-        none, and may reach other tags. The rows of queues are deleted only with `everything` and no bounds.
-
-        In a single-shard table, up to 10,000 keys and 64 MiB are deleted atomically; recently expired keys count toward
-        this limit. Larger ranges are deleted in steps, and keys written concurrently may survive. With `count=False`,
-        any number of keys is deleted atomically per shard, within milliseconds, and None is returned; during a split or
-        merge, or for a large part of a table with indexes, this also takes several steps. After an error, some keys may
-        have been deleted: retry the call. `timeout_ms` applies to each step.
-        """
-        from flotta._async.commits import range_deletes
-
-        keys = checked_deletion(prefix, start, end, everything=everything)
-        if not count:
-            await range_deletes.clear_range(self._calls, keys, timeout_ms)
-            return None
-        return await range_deletes.delete_range(self._calls, keys, timeout_ms)
 
 
 def calls_of_table(table: AsyncTable[V]) -> AsyncCalls:

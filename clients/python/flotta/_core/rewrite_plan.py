@@ -61,21 +61,23 @@ class Converter:
         else:
             _, data = self._values.update(stored.key, stored.value, self._function, normalises=True)
             if self._values.json is not None:
-                if _is_same_json(stored.value, data):
+                if _is_same_json(stored.value, data, self._values.json.parse):
                     return None
                 _refuse_rounding(stored.value, data)
         return None if data == stored.value else Edit(stored, data)
 
 
-def _is_same_json(old: bytes, new: bytes) -> bool:
+def _is_same_json(old: bytes, new: bytes, parse: Callable[[bytes], Any]) -> bool:
     """Ignores spaces and the order of fields, in which other writers differ."""
     if old == new:
         return True
     if old.count(b":") != new.count(b":"):  # a field was added or removed
         return False
-    old_tree = json.loads(old.decode())
-    new_tree = json.loads(new.decode())
-    if old_tree != new_tree or (may_round(old) and not has_same_digits(old, new)):
+    old_tree = parse(old)
+    new_tree = parse(new)
+    if old_tree != new_tree and b"NaN" not in old:  # NaN differs from itself
+        return False
+    if may_round(old) and not has_same_digits(old, new):
         return False
     return json.dumps(old_tree, sort_keys=True) == json.dumps(new_tree, sort_keys=True)  # in Python, 1 == 1.0 == True
 
@@ -127,14 +129,29 @@ def _halves(edits: list[Edit]) -> list[list[Edit]]:
     return [half for half in (edits[:middle], edits[middle:]) if half]
 
 
-def txn_of(batch: list[Edit]) -> Txn:
-    """Only rows that expire need the step `rewrite`."""
-    txn = Txn()
-    by_version = Compare.VERSION
-    for stored, value in batch:
-        txn.compares.add(key=stored.key, target=by_version, version=stored.version)
-        step = txn.success.add()
-        put = step.rewrite if stored.expire_time_ms else step.put
-        put.key = stored.key
-        put.value = value
-    return txn
+class EditCommits:
+    """Makes the commits for edits of distinct keys."""
+
+    def __init__(self, edits: Sequence[Edit]) -> None:
+        self._edits = {edit.stored.key: edit for edit in edits}
+        self.keys = list(self._edits)
+
+    def edits_of(self, keys: Sequence[bytes]) -> list[Edit]:
+        return [self._edits[key] for key in keys]
+
+    def size_of(self, key: bytes) -> int:
+        return 2 * len(key) + len(self._edits[key].value)
+
+    def txn_of(self, keys: Sequence[bytes]) -> Txn:
+        """Only rows that expire need the step `rewrite`."""
+        txn = Txn()
+        add_compare = txn.compares.add
+        add_step = txn.success.add
+        by_version = Compare.VERSION
+        for key in keys:
+            stored, value = self._edits[key]
+            add_compare(key=key, target=by_version, version=stored.version)
+            put = add_step().rewrite if stored.expire_time_ms else add_step().put
+            put.key = key
+            put.value = value
+        return txn

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from flotta import AsyncClient, Client, Get, UnavailableError, outside_transaction
+from flotta import AsyncClient, Client, UnavailableError, outside_transaction
 from flotta._async.channels import AsyncChannels
 from flotta._async.scheduling import admission, client_state
 from flotta._core.requests import flow_window
@@ -188,15 +188,15 @@ async def test_put_many_writes_its_shards_past_a_full_flow(client, gateway, star
 
 
 async def test_delete_range_deletes_its_pieces_past_a_full_flow(client, gateway, start):
-    await start(client.batch([Get("k")]) for _ in range(2 * WINDOW))
+    await start(client.touch("other", ttl_ms=1_000) for _ in range(2 * WINDOW))
     await start([client.delete_range(prefix="k")])
     page = ScanResponse(status=Status(code=Status.OK), entries=[KeyValue(key=b"k", version=1)])
     cleared = GetResponse(status=Status(code=Status.OK))
-    for response in (page, IN_TWO_SHARDS, cleared, page, IN_TWO_SHARDS):
+    for response in (page, IN_TWO_SHARDS, cleared, page):
         *_, newest = gateway.open.values()
         newest.set_result(response.SerializeToString())
         await settle()
-    assert gateway.methods.count("Batch") == WINDOW + 1
+    assert gateway.methods.count("Commit") == WINDOW + 2
 
 
 async def test_silent_table_delays_no_other_table_or_kind(client, gateway, start):

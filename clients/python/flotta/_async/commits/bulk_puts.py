@@ -7,39 +7,31 @@ from before a merge, and would then put the keys of one shard into several trans
 from __future__ import annotations
 
 import copy
-from collections.abc import Collection, Mapping
-from functools import partial
+from collections.abc import Iterable, Mapping
 from typing import Any
 
-from flotta_cluster.error_info import Effect, ErrorInfo, ErrorReason
-from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts, key_hash, table_key_hash, table_of
+from flotta_cluster.error_info import ErrorInfo, ErrorReason
+from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_cluster.requests.txn_checks import STEPS_MAX
 from flotta_proto.flotta import txn_pb2 as pb
-from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits import cross_shard
-from flotta._async.commits.transactions import COMMIT, answer_to, until_known
+from flotta._async.commits.batch_writer import AsyncBatchWriter, known_layout
+from flotta._async.commits.transactions import answer_to
 from flotta._async.indexes.class_checks import check_class
-from flotta._async.primitives import run_all
 from flotta._core import arguments
-from flotta._core.error_fields import as_partial, with_info
+from flotta._core.batch_plan import BatchLimits, Layout, Result, layout_in
+from flotta._core.error_fields import with_info
 from flotta._core.expiry import Expiry, expiries_by_key
 from flotta._core.messages import raise_unless_ok
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import nothing_written
 from flotta._core.transactions.txn_routing import is_refused_as_spread
-from flotta.errors import (
-    AlreadyExistsError,
-    FlottaError,
-    InvalidArgumentError,
-    PayloadTooLargeError,
-    PreconditionFailedError,
-)
+from flotta.errors import AlreadyExistsError, InvalidArgumentError, PayloadTooLargeError, PreconditionFailedError
 from flotta.models import Duration, Instant
 
-SHARDS_AT_ONCE = 16
 ATOMIC_BYTES_MAX = 4 << 20  # of a transaction across shards
 # The reasons of refusals that do not concern the entries.
 _NOT_ACROSS_SHARDS = (
@@ -66,14 +58,15 @@ async def put_many(
     values = arguments.entries(entries, None if calls.values is None else calls.encode)
     own_expiries = {} if times is None else expiries_by_key(times, values)
     most = STEPS_MAX // 2 if if_absent else STEPS_MAX
-    if len(values) > most:
+    if atomic and len(values) > most:
         when = " with if_absent" if if_absent else ""
         raise InvalidArgumentError(
-            f"entries has {len(values)} keys; the limit is {most}{when}", reason=ErrorReason.TOO_MANY_ITEMS
+            f"entries has {len(values)} keys; the limit is {most}{when}. To write more, pass atomic=False",
+            reason=ErrorReason.TOO_MANY_ITEMS,
         )
     attempts = calls.attempts(await check_class(calls, timeout_ms) if values else timeout_ms)
 
-    def txn_of(keys: Collection[bytes]) -> pb.Txn:
+    def txn_of(keys: Iterable[bytes]) -> pb.Txn:
         txn = pb.Txn()
         add_step = txn.success.add
         for key in keys:
@@ -82,86 +75,42 @@ async def put_many(
                 txn.compares.add(key=key, relation=pb.Compare.NOT_EQUAL)
         return txn
 
-    async def write(keys: list[bytes]) -> list[list[bytes]] | FlottaError:
-        """The keys by shard, if they are in several: a rejection reports the number of shards."""
-        try:
-            request = pb.CommitRequest(table=calls.table, txn=txn_of(keys))
-            response: pb.CommitResponse = await until_known(calls, COMMIT, request, copy.copy(attempts), writes=True)
-            if response.status.code == Status.INVALID_ARGUMENT and len(by_shard := _divide(keys, response)) > 1:
-                _remember_layout(calls, response)
-                return by_shard
-            raise_unless_ok(response.status)
-        except FlottaError as error:
-            return error
-        if not response.succeeded:
-            return AlreadyExistsError(_EXISTS, shard_id=response.status.shard_id)
-        return []
+    def size_of(key: bytes) -> int:
+        return len(values[key]) + len(key) * (2 if if_absent else 1)
 
     if not values:
         return
     if atomic:
         await _commit_whole(calls, txn_of(values), attempts)
         return
-    groups = await _first_groups(calls, values, attempts)
-    has_written = False
-    while groups:
-        outcomes = await run_all([partial(write, keys) for keys in groups[:SHARDS_AT_ONCE]])
-        attempts = calls.continued(attempts.flow).attempts(timeout_ms)  # for the next shards
-        has_written = has_written or [] in outcomes
-        if errors := [outcome for outcome in outcomes if isinstance(outcome, FlottaError)]:
-            worst = max(errors, key=lambda error: error.effect is Effect.UNKNOWN)  # doubt must not be hidden
-            raise as_partial(worst) if has_written else worst
-        groups = groups[SHARDS_AT_ONCE:] + [keys for split in outcomes if isinstance(split, list) for keys in split]
-
-
-async def _first_groups(calls: AsyncCalls, values: Mapping[bytes, bytes], attempts: Attempts) -> list[list[bytes]]:
-    """The keys by shard, if they were in several by the last known layout. Otherwise all keys together."""
     keys = list(values)
-    layout = calls.cluster.layouts.get(calls.table or DEFAULT_TABLE)
-    if layout is None or _are_in_one_shard(keys, *layout):
-        return [keys]
-    if sum(map(len, keys)) + sum(map(len, values.values())) > VALUE_BYTES_MAX:
-        return [keys]  # the limit of a request applies to the whole call
+    layout = known_layout(calls)
+    limits = BatchLimits(most, VALUE_BYTES_MAX)
+    if len(keys) > most or sum(map(size_of, keys)) > limits.size or not layout.is_one_shard(keys):
+        layout = await _check_entries(calls, values, attempts)
+        calls = calls.continued()
+    writer = AsyncBatchWriter(calls, timeout_ms, limits=limits, bisects=False, layout=layout)
+    async for outcome in writer.write(keys, txn_of, size_of):
+        if outcome.result is not Result.COMMITTED:
+            writer.fail(outcome.error or AlreadyExistsError(_EXISTS, shard_id=outcome.response.status.shard_id))
+
+
+async def _check_entries(calls: AsyncCalls, values: Mapping[bytes, bytes], attempts: Attempts) -> Layout:
+    """Raise the refusal of the longest key or value, so that such a call changes no shard. Returns the present layout.
+    The transaction never writes."""
+    longest_key = max(values, key=len)
+    never = pb.Compare(key=longest_key, target=pb.Compare.VERSION, relation=pb.Compare.LESS, version=0)
+    largest = max(values, key=lambda key: len(values[key]))
+    put = pb.PutStep(key=longest_key, value=values[largest])
     with nothing_written("nothing was written"):
-        response = await answer_to(calls, _dry_run(values), copy.copy(attempts))
-        attempts.has_begun = True
-        if response.status.code in (Status.INVALID_ARGUMENT, Status.PAYLOAD_TOO_LARGE):
-            return [keys]  # their refusal names the right entry
-        raise_unless_ok(response.status)
-    _remember_layout(calls, response)
-    return _divide(keys, response)
-
-
-def _dry_run(values: Mapping[bytes, bytes]) -> pb.Txn:
-    """A transaction that never writes, and whose response has the present layout. It is refused if any key or value is
-    too long, so such a call changes no shard."""
-    key = max(values, key=len)
-    never = pb.Compare(key=key, target=pb.Compare.VERSION, relation=pb.Compare.LESS, version=0)
-    put = pb.PutStep(key=key, value=max(values.values(), key=len))
-    return pb.Txn(compares=[never], success=[pb.Step(put=put)])
-
-
-def _are_in_one_shard(keys: list[bytes], table_id: str, shard_count: int) -> bool:
-    if shard_count <= 1:
-        return True
-    first = table_key_hash(table_id, keys[0]) % shard_count
-    return all(table_key_hash(table_id, key) % shard_count == first for key in keys)
-
-
-def _divide(keys: list[bytes], response: pb.CommitResponse) -> list[list[bytes]]:
-    """The keys by shard, in the layout that the response reports."""
-    shard_count = response.shard_count
-    if shard_count <= 1:
-        return [keys]
-    by_shard: dict[int, list[bytes]] = {}
-    for key, hashed in zip(keys, hashed_parts(table_of(response.status.shard_id), keys), strict=True):
-        by_shard.setdefault(key_hash(hashed) % shard_count, []).append(key)
-    return list(by_shard.values())
-
-
-def _remember_layout(calls: AsyncCalls, response: pb.CommitResponse) -> None:
-    table_id = table_of(response.status.shard_id)
-    cross_shard.note_layout(calls.cluster, calls.table or DEFAULT_TABLE, table_id, response.shard_count)
+        response = await answer_to(calls, pb.Txn(compares=[never], success=[pb.Step(put=put)]), attempts)
+        try:
+            raise_unless_ok(response.status)
+        except InvalidArgumentError as error:
+            key = largest if isinstance(error, PayloadTooLargeError) else longest_key
+            error.args = (f"entries[{key!r:.80}]: {error}",)
+            raise
+    return layout_in(response) or Layout()
 
 
 async def _commit_whole(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> None:

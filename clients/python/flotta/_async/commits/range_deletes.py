@@ -5,7 +5,7 @@ Invariant: the rows of queues are deleted only by a range that begins or ends am
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 
 from flotta_cluster.requests.range_rules import KeyRange
@@ -13,32 +13,35 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async.calls import AsyncCalls
+from flotta._async.commits.bulk_deletes import AsyncKeyDeleter
 from flotta._async.commits.transactions import answer_to
 from flotta._async.ranges.bound_checks import check_written_bounds
 from flotta._async.ranges.range_counts import may_hold_queues
-from flotta._async.scans import AsyncPager, AsyncScan
+from flotta._async.scans import AsyncPager
 from flotta._core.error_fields import in_steps
-from flotta._core.messages import raise_unless_ok, scan_request
+from flotta._core.messages import raise_unless_ok, raise_unless_read, scan_request
 from flotta._core.paging.queue_filter import around_queues, spares_queues
 from flotta._core.requests.attempts import Attempts
 from flotta._core.requests.retries import RetryPolicy
-from flotta.errors import FlottaError
-from flotta.models import Delete, Duration
+from flotta.models import Duration
 from flotta.transport.methods import service
 
 _CLEAR = service(pb, "Ranges", "range deletions")["Clear"]
 
-CHUNK_ROWS = 500
+OnProgress = Callable[[int], object]
+
 TXN_ROWS_MAX = 10_000
 
 
-async def delete_range(calls: AsyncCalls, keys: KeyRange, timeout_ms: Duration | None) -> int:
+async def delete_range(
+    calls: AsyncCalls, keys: KeyRange, timeout_ms: Duration | None, on_progress: OnProgress | None
+) -> int:
     """Delete a range from `checked_deletion`, and count its keys."""
     pager = AsyncPager(calls, timeout_ms)
     low, high = keys.bounds()
     if high and low >= high:
         return 0
-    return await _delete_counting(calls, await _parts_to_delete(pager, keys), timeout_ms)
+    return await _delete_counting(calls, await _parts_to_delete(pager, keys), timeout_ms, on_progress or _ignore)
 
 
 async def clear_range(calls: AsyncCalls, keys: KeyRange, timeout_ms: Duration | None) -> None:
@@ -51,7 +54,11 @@ async def clear_range(calls: AsyncCalls, keys: KeyRange, timeout_ms: Duration | 
             response = await _clear(calls, clear, calls.attempts(timeout_ms), changes=True)
             calls = calls.continued()
             if response.changing:
-                await _delete_counting(calls, [part], timeout_ms)
+                await _delete_counting(calls, [part], timeout_ms, _ignore)
+
+
+def _ignore(_deleted: int) -> None:
+    pass
 
 
 async def _parts_to_delete(pager: AsyncPager, keys: KeyRange) -> list[KeyRange]:
@@ -61,35 +68,48 @@ async def _parts_to_delete(pager: AsyncPager, keys: KeyRange) -> list[KeyRange]:
     return [keys]
 
 
-async def _delete_counting(calls: AsyncCalls, parts: list[KeyRange], timeout_ms: Duration | None) -> int:
-    is_small = await _fit_one_transaction([_scan_keys(calls, part, timeout_ms) for part in parts])
-    calls = calls.continued()  # the first page was admitted
+async def _delete_counting(
+    calls: AsyncCalls, parts: list[KeyRange], timeout_ms: Duration | None, on_progress: OnProgress
+) -> int:
+    is_small = await _fit_one_transaction(calls, parts, timeout_ms)
+    calls = calls.continued()  # the count was admitted
     if is_small and (count := await _delete_at_once(calls, parts, calls.attempts(timeout_ms))) is not None:
+        on_progress(count)
         return count
     # A mirror may lack keys that its source has. It answers a deletion of nothing once it has caught up.
     nothing = pb.ClearRequest(table=calls.table, start=b"\0", end=b"\0")
     await _clear(calls, nothing, calls.attempts(timeout_ms), changes=False)
-    total = 0
+    deleter = AsyncKeyDeleter(calls, timeout_ms)
     with in_steps():
         for part in parts:
-            async for page in _scan_keys(calls, part, timeout_ms).pages():
-                total += await _delete_chunk(calls, [entry.key for entry in page.entries], calls.attempts(timeout_ms))
-    return total
+            async for keys in _pages_of_keys(calls, part, timeout_ms):
+                await deleter.delete(keys)
+                on_progress(deleter.deleted)
+    return deleter.deleted
 
 
-def _scan_keys(calls: AsyncCalls, keys: KeyRange, timeout_ms: Duration | None) -> AsyncScan[bytes]:
+async def _pages_of_keys(calls: AsyncCalls, keys: KeyRange, timeout_ms: Duration | None) -> AsyncIterator[list[bytes]]:
+    """Unlike a scan, it makes no entries."""
+    pager = AsyncPager(calls, timeout_ms)
     request = scan_request(*keys)
     request.keys_only = True
-    return AsyncScan(AsyncPager(calls, timeout_ms), request, 0, CHUNK_ROWS)
+    while True:
+        reply = await pager.ask(request)
+        raise_unless_read(reply.status)
+        yield reply.keys
+        if not reply.columns.next_page_token:
+            return
+        request.page_token = reply.columns.next_page_token
 
 
-async def _fit_one_transaction(scans: list[AsyncScan[bytes]]) -> bool:
+async def _fit_one_transaction(calls: AsyncCalls, parts: list[KeyRange], timeout_ms: Duration | None) -> bool:
     rows = 0
-    for scan in scans:
-        async for page in scan.pages():
-            rows += CHUNK_ROWS if page.token else len(page.entries)
-            if rows > TXN_ROWS_MAX:
-                return False
+    for part in parts:
+        request = scan_request(*part)
+        request.count_only = True
+        rows += await AsyncPager(calls, timeout_ms).count(request, TXN_ROWS_MAX + 1 - rows)
+        if rows > TXN_ROWS_MAX:
+            return False
     return True
 
 
@@ -111,18 +131,3 @@ async def _delete_at_once(calls: AsyncCalls, parts: list[KeyRange], attempts: At
         return None
     raise_unless_ok(response.status)
     return sum(result.count for result in response.results)
-
-
-async def _delete_chunk(calls: AsyncCalls, keys: Sequence[bytes], attempts: Attempts) -> int:
-    if not keys:
-        return 0
-    count = await _delete_at_once(calls, [KeyRange(start=keys[0], end=keys[-1] + b"\0")], attempts)
-    if count is not None:
-        return count
-    count = 0
-    deletes = [Delete(key) for key in keys]
-    for result in await calls.batch(deletes, attempts.left_s() * 1000):
-        if isinstance(result, FlottaError):
-            raise result
-        count += result is not None
-    return count
