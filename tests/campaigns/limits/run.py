@@ -22,7 +22,8 @@ import pytest
 from flotta import AsyncClient
 
 from tests.campaigns.limits import (
-    cluster_sizes,  # noqa: F401 - each of these registers its checks
+    bulk_sizes,  # noqa: F401 - each of these registers its checks
+    cluster_sizes,  # noqa: F401
     embedded_sizes,
     face_sizes,  # noqa: F401
     input_sizes,  # noqa: F401

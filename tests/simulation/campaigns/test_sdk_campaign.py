@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.simulation.campaign import run_campaign
+from tests.simulation.worlds.sdk.bulk_writes import BULK_EVENTS
 from tests.simulation.worlds.sdk.floods import FLOOD_EVENTS
 from tests.simulation.worlds.sdk.functions import FUNCTION_EVENTS, has_functions
 from tests.simulation.worlds.sdk.simulator import SIMULATOR
@@ -12,6 +13,7 @@ from tests.simulation.worlds.sdk.simulator import SIMULATOR
 pytestmark = pytest.mark.slow
 
 SEEDS = [305, 69]
+BULK_SEEDS = [12, 28, 44]
 FLOOD_SEEDS = [11, 27, 91]  # snapshots, transactions and nested calls
 
 
@@ -29,6 +31,12 @@ def test_healthy_cluster_refuses_no_slow_cancelled_or_nested_function() -> None:
     assert not campaign.failures(), campaign.summary()
     assert campaign.results[0].digest == campaign.results[-1].digest
     assert all(campaign.counts[event] for event in FUNCTION_EVENTS), campaign.summary()
+
+
+def test_interrupted_bulk_writes_end_with_the_right_rows() -> None:
+    campaign = run_campaign(SIMULATOR, BULK_SEEDS, print)
+    assert not campaign.failures(), campaign.summary()
+    assert all(campaign.counts[event] for event in BULK_EVENTS), campaign.summary()
 
 
 def test_flood_keeps_half_of_the_peak_rate() -> None:

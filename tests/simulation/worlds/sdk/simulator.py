@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from tests.harness.sim.result import RunResult
 from tests.simulation.campaign import Simulator
+from tests.simulation.worlds.sdk.bulk_writes import BULK_EVENTS, has_bulk_writes, run_bulk_writes
 from tests.simulation.worlds.sdk.floods import FLOOD_EVENTS, has_flood, run_flood
 from tests.simulation.worlds.sdk.functions import FUNCTION_EVENTS, has_functions, run_functions
 from tests.simulation.worlds.sdk.world import run_sdk
@@ -35,6 +36,8 @@ _FAULT_EVENTS = {
 
 
 def _run(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
+    if has_bulk_writes(seed):
+        return run_bulk_writes(seed, echo)
     if has_flood(seed):
         return run_flood(seed, echo)
     return run_functions(seed, echo) if has_functions(seed) else run_sdk(seed, echo)
@@ -43,10 +46,11 @@ def _run(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
 SIMULATOR = Simulator(
     "sdk",
     _run,
-    _FAULT_EVENTS | FUNCTION_EVENTS | FLOOD_EVENTS,
+    _FAULT_EVENTS | FUNCTION_EVENTS | FLOOD_EVENTS | BULK_EVENTS,
     ("pipelines", "pipelines_unknown", "goaways", "gateways_frozen", "idle_periods"),
     {
-        "functions": (has_functions, [*_FAULT_EVENTS, *FLOOD_EVENTS]),
-        "floods": (has_flood, [*_FAULT_EVENTS, *FUNCTION_EVENTS]),
+        "functions": (has_functions, [*_FAULT_EVENTS, *FLOOD_EVENTS, *BULK_EVENTS]),
+        "floods": (has_flood, [*_FAULT_EVENTS, *FUNCTION_EVENTS, *BULK_EVENTS]),
+        "bulk": (has_bulk_writes, [*_FAULT_EVENTS, *FUNCTION_EVENTS, *FLOOD_EVENTS]),
     },
 )
