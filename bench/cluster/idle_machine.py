@@ -5,23 +5,22 @@ Each is started on loopback and has time to settle. Memory is PSS, so pages that
 
 from __future__ import annotations
 
-import sys
 import time
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from bench.harness.machine import alive, exact_cpu_s
+from bench.harness.launchers import launcher
+from bench.harness.machine import exact_cpu_s, family
 from bench.harness.stats import Spread, spread
-from bench.harness.systems import etcd, processes
+from bench.harness.systems import etcd
 from bench.reporting.records import Result, Table
 from scripts.free_ports import free_base_port
 
 DEV = "flotta dev"
 SERVER = "flotta server"
 ETCD = "etcd"
-START_S_MAX = 120
 SETTLE_S = 30
 WATCH_S = 20
 
@@ -30,13 +29,13 @@ def run(given: Namespace, folder: Path) -> Result:
     port = free_base_port()
     dev = ("dev", "--gateway-port", "0", "--admin-port", "0", "--regatta-port", "0")
     server = ("server", "--init", "--host", "127.0.0.1", "--port", str(port))
-    systems = {DEV: _flotta(folder / "dev", dev), SERVER: _flotta(folder / "server", server), ETCD: _etcd(folder)}
+    systems = {DEV: launcher(folder / "dev", dev), SERVER: launcher(folder / "server", server), ETCD: _etcd(folder)}
     rows = []
     facts: dict[str, Spread] = {}
     for system, running in systems.items():
         with running as pid:
             time.sleep(0 if given.smoke else SETTLE_S)
-            pids = _family(pid)
+            pids = family(pid)
             percent = _cpu_percent(pids, 0.5 if given.smoke else WATCH_S)
             memory_mib = sum(map(_pss_mib, pids))
         rows.append([system, f"{percent:.2f}", f"{memory_mib:.0f}", str(len(pids))])
@@ -47,29 +46,10 @@ def run(given: Namespace, folder: Path) -> Result:
 
 
 @contextmanager
-def _flotta(folder: Path, words: Sequence[str]) -> Iterator[int]:
-    folder.mkdir(parents=True)
-    command = [sys.executable, "-m", "flotta.cli", *words, "--data", str(folder / "data")]
-    log = folder / "flotta.log"
-    with processes(folder, {"flotta": command}) as pids:
-        deadline_s = time.monotonic() + START_S_MAX
-        while "Flotta is running" not in log.read_text():
-            if time.monotonic() > deadline_s or not alive(pids["flotta"]):
-                raise RuntimeError(f"flotta {words[0]} did not start:\n{log.read_text()[-2_000:]}")
-            time.sleep(0.2)
-        yield pids["flotta"]
-
-
-@contextmanager
 def _etcd(folder: Path) -> Iterator[int]:
     with etcd(folder / "etcd", members=1) as target:
         (pid,) = target.pids.values()
         yield pid
-
-
-def _family(pid: int) -> list[int]:
-    """A process and its children. Only the supervisor's main thread has any."""
-    return [pid, *map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
 
 
 def _cpu_percent(pids: Sequence[int], watch_s: float) -> float:

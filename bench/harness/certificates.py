@@ -30,4 +30,5 @@ def make_certificates(folder: Path) -> Certificates:
     files = Certificates(folder / "ca.pem", folder / "server.pem", folder / "server.pem")
     files.ca.write_text(ca.certificate)
     files.cert.write_bytes(issue(ca, ["127.0.0.1"], now))
+    files.key.chmod(0o600)  # PostgreSQL refuses a key that others can read
     return files

@@ -326,7 +326,7 @@ def etcd(folder: Path, *, members: int = 3) -> Iterator[Etcd]:
 
 
 class Redis(Target):
-    """One server that syncs its append-only file before it answers."""
+    """One server without replicas."""
 
     name = "redis"
 
@@ -347,12 +347,13 @@ class Redis(Target):
 
 
 @contextlib.contextmanager
-def redis(folder: Path) -> Iterator[Redis]:
+def redis(folder: Path, *, is_durable: bool = True) -> Iterator[Redis]:
+    """A durable server syncs its append-only file before it answers. Otherwise it stores nothing on disk."""
     folder.mkdir(parents=True, exist_ok=True)
     port = free_base_port()
     command = [
         *("redis-server", "--port", str(port), "--bind", "127.0.0.1", "--dir", str(folder)),
-        *("--appendonly", "yes", "--appendfsync", "always", "--save", ""),
+        *("--appendonly", "yes" if is_durable else "no", "--appendfsync", "always", "--save", ""),
     ]
     with processes(folder, {"server": command}) as pids:
         wait_for_port(port)
@@ -360,13 +361,16 @@ def redis(folder: Path) -> Iterator[Redis]:
 
 
 @contextlib.contextmanager
-def processes(folder: Path, commands: Mapping[str, list[str]]) -> Iterator[dict[str, int]]:
+def processes(
+    folder: Path, commands: Mapping[str, list[str]], environment: Mapping[str, str] | None = None
+) -> Iterator[dict[str, int]]:
     """The pids of running commands. All are stopped at the end, also paused ones."""
     running = []
     try:
         for name, command in commands.items():
             with (folder / f"{name}.log").open("wb") as log:
-                running.append(subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log))
+                process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment)
+                running.append(process)
         yield {name: process.pid for name, process in zip(commands, running, strict=True)}
     finally:
         for process in running:

@@ -17,7 +17,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from bench.harness.certificates import Certificates
-from bench.harness.machine import TICKS_PER_S
+from bench.harness.machine import family, family_cpu_s, is_listening
 from bench.harness.systems import Target
 from scripts.free_ports import free_base_port
 
@@ -52,7 +52,7 @@ class Postgres(Target):
         return f"127.0.0.1:{self.port}"
 
     def cpu_s(self) -> dict[str, float]:
-        return {name: sum(map(_cpu_s, _family(pid))) for name, pid in self.pids.items()}
+        return {name: family_cpu_s(pid) for name, pid in self.pids.items()}
 
     def pause(self) -> None:
         super().pause()  # first, so that no further process is forked
@@ -126,14 +126,27 @@ def _give_to_server(path: Path) -> None:
 @contextlib.contextmanager
 def _server(data: Path, port: int, logs: Path) -> Iterator[int]:
     command = [program_path("postgres"), "-D", str(data), "-p", str(port)]
-    with (logs / f"{data.name}.log").open("wb") as log:
+    log_path = logs / f"{data.name}.log"
+    with log_path.open("wb") as log:
         server = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **_as_server())
     try:
+        _wait_for_start(server, port, log_path)
         yield server.pid
     finally:
-        _signal_family(server.pid, signal.SIGCONT)
-        server.send_signal(signal.SIGQUIT)  # an immediate shutdown, which also ends its children
-        server.wait(START_S_MAX)
+        if server.poll() is None:
+            _signal_family(server.pid, signal.SIGCONT)
+            server.send_signal(signal.SIGQUIT)  # an immediate shutdown, which also ends its children
+            server.wait(START_S_MAX)
+
+
+def _wait_for_start(server: subprocess.Popen[bytes], port: int, log: Path) -> None:
+    deadline = time.monotonic() + START_S_MAX
+    while not is_listening(port):
+        if server.poll() is not None:
+            raise SystemExit(f"error: PostgreSQL exited with {server.returncode}: {log.read_text()[-2000:]}")
+        if time.monotonic() > deadline:
+            raise SystemExit(f"error: PostgreSQL does not listen after {START_S_MAX} s: {log.read_text()[-2000:]}")
+        time.sleep(0.05)
 
 
 def _wait_for_answer(url: str, query: str, wanted: str) -> None:
@@ -181,21 +194,7 @@ def program_path(name: str) -> str:
     raise SystemExit("error: PostgreSQL is not installed; run `make bench-tools`")
 
 
-def _family(postmaster: int) -> list[int]:
-    children = Path(f"/proc/{postmaster}/task/{postmaster}/children").read_text().split()
-    return [postmaster, *map(int, children)]
-
-
 def _signal_family(postmaster: int, number: int) -> None:
-    for pid in _family(postmaster):
+    for pid in family(postmaster):
         with contextlib.suppress(ProcessLookupError):  # its connection has ended
             os.kill(pid, number)
-
-
-def _cpu_s(pid: int) -> float:
-    """With the time of its ended children."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
-        return 0.0  # it has ended, so its time counts for the postmaster
-    return sum(map(int, fields[11:15])) / TICKS_PER_S
