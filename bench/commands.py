@@ -16,7 +16,7 @@ class Command(NamedTuple):
 
 
 COMMANDS = {
-    "run": Command("bench.suite", "the suite, compared with etcd and Redis (make bench)"),
+    "run": Command("bench.suite", "the suite, compared with PostgreSQL, etcd, MongoDB and Redis (make bench)"),
     "counts": Command("bench.counts.run", "instructions, system calls and wake-ups per operation (make counts)"),
     "soak": Command("bench.soak.run", "speed and memory of a loaded cluster, minute by minute (make soak)"),
     "load-tools": Command(

@@ -1,4 +1,4 @@
-"""Flotta versus PostgreSQL, etcd and Redis: same machine, same run. Each part can run alone.
+"""Flotta versus PostgreSQL, etcd, MongoDB and Redis: same machine, same run. Each part can run alone.
 
     python -m bench run                                     what `make bench` runs: all published results
     python -m bench run --page                              what `make bench-page` runs: the Performance page
@@ -6,6 +6,7 @@
     python -m bench run --full                              all parts
     python -m bench run --only put --conc 50 --rounds 3     one change, measured quickly
     python -m bench run --parts failover --kills 5
+    python -m bench run --parts features --cases rows,web.session --scales 1 --seed 7
     python -m bench run --parts conduit --against ../old    compared with another checkout
     python -m bench run --smoke --full                      every part with tiny counts, to see that it runs
 
@@ -32,6 +33,7 @@ from bench.clients import everyday, sdk, sharded
 from bench.cluster import failover, idle_machine, scale_out
 from bench.commands import command_parser
 from bench.conduit import run as conduit
+from bench.features import run as features
 from bench.harness.checkouts import built_checkout
 from bench.postgres import metering
 from bench.postgres import run as postgres
@@ -49,6 +51,7 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "postgres": postgres.run,
     "metering": metering.run,
     "conduit": conduit.run,
+    "features": features.run,
     "sharded": sharded.run,
     "gets": kvdb.gets,
     "requests": request_costs.run,
@@ -63,11 +66,12 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "sdk": sdk.run,
 }
 # docs/reference/performance.md
-PAGE_PARTS = ("conduit", "postgres", "metering", "everyday", "queue", "worker", "failover")
+PAGE_PARTS = ("conduit", "postgres", "metering", "everyday", "queue", "worker", "failover", "features")
 MORE_PARTS = ("sharded", "gets", "requests", "sizes", "cross-shard", "scale-out")
 BENCH = (*PAGE_PARTS, *MORE_PARTS)
 # They take `--against`.
-COMPARING_PARTS = ("conduit", "postgres", "metering", "everyday")
+COMPARING_PARTS = ("conduit", "postgres", "metering", "everyday", "features")
+ROUNDS = 5
 
 
 def make_parser() -> argparse.ArgumentParser:
@@ -82,7 +86,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument("--brief", action="store_true", help="1 s for a workload, 5 kills, and 3 and 9 nodes only")
     parser.add_argument("--smoke", action="store_true", help="tiny counts, only to see that everything runs")
     parser.add_argument("--results", type=Path, default=RESULTS, help="directory of the JSON files")
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--rounds", type=int, help=f"default: {ROUNDS}, but {features.ROUNDS} in part features")
     parser.add_argument("--seconds", type=float, default=2.5, help="how long each workload runs")
     parser.add_argument("--calls", type=int, default=0, help="calls of each workload, instead of --seconds")
     parser.add_argument("--kills", type=int, default=10, help="part failover: how many nodes to kill")
@@ -94,6 +98,7 @@ def make_parser() -> argparse.ArgumentParser:
         metavar="DIR",
         help=f"parts {', '.join(COMPARING_PARTS)}: also measure this checkout, in the same rounds",
     )
+    features.add_arguments(parser)
     narrow = parser.add_argument_group("core only")
     narrow.add_argument("--only", default="put,get", help="operations: put, get or both")
     narrow.add_argument(
@@ -127,10 +132,14 @@ def arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
     changed = {name for name, value in vars(given).items() if value != parser.get_default(name)}
     # A record states its backlog.
     given.quick = bool(changed - {"parts", "full", "page", "brief", "results", "backlog"})
+    given.feature_rounds = given.rounds or features.ROUNDS
+    given.rounds = given.rounds or ROUNDS
     if given.full:
         given.parts = ",".join(PARTS)
     elif changed & set(CORE_ONLY):
         given.parts = "core"
+    elif changed & set(features.OPTIONS):
+        given.parts = "features"
     if given.smoke:
         given.rounds, given.calls, given.conc, given.conn, given.keys = 1, 200, "20", "8", 200
         given.coordinators = 1

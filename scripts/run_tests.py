@@ -41,6 +41,7 @@ SUITES: Mapping[str, Sequence[Stage]] = {
     "test-system": (
         {"check": "scripts/check_tools.sh test-system"},
         {"build": BUILD, "tools": "scripts/setup_test.sh"},
+        {"the benchmark's peers": "scripts/setup_bench.sh --page"},  # after the build, whose environment it extends
         {PYTHON_TESTS: f"{MAKE} test-python-system", "containers": f"{MAKE} compose-test QUICK=1"},
     ),
 }

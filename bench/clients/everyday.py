@@ -1,7 +1,5 @@
-"""Compares common operations of a Python program, with the SDK and with grpcio for etcd, by their rate and by the CPU
-time of all server processes.
-
-Both stores have one Raft group with three replicas.
+"""Compares common operations of a Python program on Flotta, etcd and MongoDB, by their rate and by the CPU time of all
+server processes. Each store has one replicated group with three members.
 """
 
 from __future__ import annotations
@@ -14,6 +12,7 @@ from typing import NamedTuple
 
 from bench.clients.client_runs import WithClient, by_program, program_table
 from bench.harness.checkouts import OURS, checkouts, python_of
+from bench.harness.mongodb import mongodb
 from bench.harness.programs import Call, running
 from bench.harness.rounds import Bench, Cell, Plan
 from bench.harness.stats import Measure, ratios
@@ -23,6 +22,8 @@ from bench.reporting.tables import by_cell, failures, quietness, rate_ratio_tabl
 
 PROGRAMS = "bench.clients.everyday_programs"
 SMOKE_CALLS = 64
+PEERS = {"etcd": "etcd", "mongodb": "MongoDB"}
+"""The titles of the peers, by the names of their systems."""
 
 
 class Row(NamedTuple):
@@ -59,13 +60,17 @@ def run(given: Namespace, folder: Path) -> Result:
             clients.append(WithClient(folder / f"{name}-client", cluster, PROGRAMS, OURS, python=python_of(checkout)))
         members = stack.enter_context(etcd(folder / "members"))
         clients.append(WithClient(folder / "etcd-client", members, PROGRAMS))
+        replica_set = stack.enter_context(mongodb(folder / "replica-set"))
+        clients.append(WithClient(folder / "mongodb-client", replica_set, PROGRAMS))
         cells: dict[str, tuple[Target, Sequence[Cell]]] = {}
         for client in clients:
             cells[client.name] = (stack.enter_context(running(client)), [row.cell for row in ROWS])
         measures = Bench(folder, Plan(rounds, given.seconds, calls), {"program": by_program}).run(cells)
-    tables = [ratio_table(measures), program_table("A program in Python, one shard", measures)]
-    if given.against:
-        tables.append(rate_ratio_table({f"{row.label}, {row.cell.concurrency}": row.cell for row in ROWS}, measures))
+    tables = [
+        ratio_table(measures),
+        program_table("A program in Python, one shard", measures),
+        rate_ratio_table({f"{row.label}, {row.cell.concurrency}": row.cell for row in ROWS}, measures),
+    ]
     return Result("everyday", tables, {}, measures, failures(measures))
 
 

@@ -1,4 +1,4 @@
-"""One program, for Flotta's SDK and for etcd through grpcio: gets, puts, compare-and-swap, transactions and scans.
+"""One program, for Flotta's SDK, etcd and MongoDB: gets, puts, compare-and-swap, transactions and scans.
 
 `bench.harness.program_base` has their protocol.
 """
@@ -11,13 +11,14 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
-from itertools import cycle
+from itertools import count, cycle
 from typing import Any
 
 import grpc
 import grpc.aio
 from flotta import AsyncClient, AsyncTransaction
 
+from bench.harness.mongodb import driver
 from bench.harness.program_base import Program, keys_of, main, put_all
 from bench.harness.stats import Load
 
@@ -183,5 +184,63 @@ class OfEtcd(Everyday):
         return int(answer.header.revision)
 
 
+class OfMongoDb(Everyday):
+    """PyMongo's asyncio client, with the settings that come closest to Flotta's guarantees.
+
+    A write is in the journal of a majority, and is retryable. A read is linearizable, which MongoDB promises only for
+    one document. A transaction has snapshot isolation, which is serializable here, since it writes all that it reads.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._pymongo = driver()
+        self._client: Any = None
+        self._rows: Any = None
+        self._new_versions = count(1)  # documents have none of their own
+
+    async def connect(self, address: str) -> None:
+        if self._client is not None:
+            await self._client.close()
+        guarantees = {"w": "majority", "journal": True, "retryWrites": True, "readConcernLevel": "linearizable"}
+        self._client = self._pymongo.AsyncMongoClient(address, directConnection=True, **guarantees)
+        self._rows = self._client.bench.rows
+        await self._client.admin.command("ping")
+
+    async def put_one(self, key: bytes, value: bytes) -> int:
+        version = next(self._new_versions)
+        await self._rows.replace_one({"_id": key}, {"value": value, "version": version}, upsert=True)
+        return version
+
+    async def get_one(self, key: bytes) -> bytes:
+        return bytes((await self._rows.find_one({"_id": key}))["value"])
+
+    async def swap_one(self, key: bytes, version: int, value: bytes) -> int:
+        new_version = next(self._new_versions)
+        result = await self._rows.replace_one(
+            {"_id": key, "version": version}, {"value": value, "version": new_version}
+        )
+        if not result.matched_count:
+            raise RuntimeError(f"{key!r} has changed, though it has only one writer")
+        return new_version
+
+    async def exchange_two(self, first: bytes, second: bytes) -> None:
+        async def exchange(session: Any) -> None:
+            rows = await self._rows.find({"_id": {"$in": [first, second]}}, session=session).to_list()
+            # The new version makes it a real write, even if both values are equal.
+            writes = [
+                self._pymongo.ReplaceOne({"_id": row["_id"]}, {"value": other["value"], "version": row["version"] + 1})
+                for row, other in zip(rows, reversed(rows), strict=True)
+            ]
+            if (await self._rows.bulk_write(writes, session=session)).modified_count != 2:
+                raise RuntimeError(f"a transaction did not change both {first!r} and {second!r}")
+
+        async with self._client.start_session() as session:
+            await session.with_transaction(exchange, read_concern=self._pymongo.read_concern.ReadConcern("snapshot"))
+
+    async def scan_range(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
+        rows = await self._rows.find({"_id": {"$gte": start, "$lt": end}}, sort=[("_id", 1)]).to_list()
+        return [(row["_id"], row["value"]) for row in rows]
+
+
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1:], {"flotta": OfSdk, "etcd": OfEtcd}))
+    asyncio.run(main(sys.argv[1:], {"flotta": OfSdk, "etcd": OfEtcd, "mongodb": OfMongoDb}))

@@ -23,6 +23,7 @@ from bench.harness.stats import ratio_of_medians, spread
 from bench.harness.systems import Flotta, flotta, redis
 from bench.queues import workloads
 from bench.queues.workloads import BATCH_JOBS, IDLE_CONSUMERS, PAUSE_S, Round
+from bench.reporting.comparisons import ratio_text
 from bench.reporting.records import Result, Table, once
 from bench.throughput.cross_shard import CALLERS, VALUE
 
@@ -61,10 +62,12 @@ def result_of(rounds: Rounds, idle: int, waiting: int, finished: int) -> Result:
         a, b = ([getattr(each, metric) for each in rounds[name]] for name in (ours, base))
         facts[label] = spread([our / their for our, their in zip(a, b, strict=True)])
         unit = "{:,.0f}/s" if metric == "rate" else "{:.2f} ms"
-        rows.append([label, unit.format(median(a)), unit.format(median(b)), ratio_of_medians(a, b).text()])
+        rows.append([label, unit.format(median(a)), unit.format(median(b)), ratio_text(ratio_of_medians(a, b))])
         rates |= {name: _medians(rounds[name]) for name in (base, ours) if metric == "rate"}
     header = ["", "measured", "compared with", "ratio (min–max)"]
-    note = f"The long queue has {waiting:,} waiting jobs, of which {finished:,} are then finished."
+    note = f"The long queue has {waiting:,} jobs."
+    if finished < waiting:
+        note += f" The run had time to finish only {finished:,} of them."
     costs = [[name, f"{each.server_us:,.0f}", f"{each.client_us:,.0f}"] for name, each in rates.items()]
     tables = [
         Table("Queues", header, [*rows, [IDLE, str(idle), "", ""]], note),

@@ -24,6 +24,7 @@ from bench.harness.stats import ratio_of_medians, spread
 from bench.harness.systems import Flotta, Target, flotta, processes
 from bench.postgres.cluster import Postgres, postgres
 from bench.queues.workloads import Round, Stopwatch
+from bench.reporting.comparisons import ratio_text
 from bench.reporting.records import Result, Table
 
 RATE = "trivial jobs a second, `flotta worker` ÷ Procrastinate"
@@ -132,7 +133,10 @@ def result_of(our_settings: Settings, their_settings: Settings, pairs: Sequence[
     theirs = [their for _, their in pairs]
     ratio = ratio_of_medians([our.rate for our in ours], [their.rate for their in theirs])
     header = ["", "processes × concurrency", "jobs a second", "ratio (min–max)", "server CPU, µs", "workers' CPU, µs"]
-    rows = [_row("`flotta worker`", our_settings, ours, ratio.text()), _row("Procrastinate", their_settings, theirs)]
+    rows = [
+        _row("`flotta worker`", our_settings, ours, ratio_text(ratio)),
+        _row("Procrastinate", their_settings, theirs),
+    ]
     facts = {RATE: spread([our.rate / their.rate for our, their in pairs])}
     return Result("worker", [Table("Workers", header, rows)], facts)
 

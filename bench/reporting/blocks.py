@@ -5,52 +5,59 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from bench.clients.everyday import ROWS
+from bench.clients import everyday
 from bench.conduit import run as conduit
 from bench.postgres import metering
 from bench.postgres import run as postgres
 from bench.queues import run as queues
-from bench.reporting.comparisons import Comparison, compare, comparison_tables
+from bench.reporting.comparisons import compare, comparison_tables, milliseconds, rate
 from bench.reporting.records import Result, Run, Table
 from bench.reporting.tables import quietness
 
 CONDUIT_SECURITY = (
     "Both databases require TLS, also between their servers. Flotta requires a token, and PostgreSQL a password."
 )
+NOT_PUBLISHED = "The published run did not measure this part."
+POSTGRES = {"postgres": "PostgreSQL"}
+EVERYDAY_CELLS = {f"{row.label}, {row.cell.concurrency}": row.cell for row in everyday.ROWS}
+POSTGRES_CELLS = {row.label: row.cell for row in postgres.ROWS}
 README_ROWS = {
-    "PostgreSQL": {
-        "get": "get",
-        "put": "put",
-        "a job's life": "put, take and acknowledge a job",
-        "one article": "a blog's article, over HTTP",
-    },
-    "etcd": {"get": "get", "put": "put"},
+    "get, 1": "get, 1",
+    "get, 32": "get, 32",
+    "put, 1": "put, 1",
+    "put, 32": "put, 32",
+    "read two keys and write both, 32": "transaction on two keys, 32",
+    "index page of 20, 32": "20 rows by an index, 32",
+    "a job's life, 32": "put, take and acknowledge a job, 32",
 }
-"""For each peer, the labels of rows on the Performance page, and their titles in the README."""
+"""The labels of rows on the Performance page, and their titles in the README."""
 
 
 def of_page(results: Mapping[str, Result]) -> dict[str, str]:
     """The blocks by name. `results` has the parts of `make bench-page`."""
-    (failover,) = results["failover"].tables
-    operations = {row.label: compare(results["postgres"], row.cell, "postgres") for row in postgres.ROWS}
-    endpoints = {label: compare(results["conduit"], cell, "postgres") for label, cell in conduit.CELLS.items()}
-    etcd = {f"{row.label}, {row.cell.concurrency}": compare(results["everyday"], row.cell, "etcd") for row in ROWS}
-    measured = _measured([results[part] for part in ("postgres", "conduit", "everyday", "failover")])
-    return {
+    endpoints = comparison_tables(results["conduit"], conduit.CELLS, POSTGRES)
+    blocks = {
         "run": describe_run([*results.values()]),
-        "readme": _readme_table({"PostgreSQL": operations | endpoints, "etcd": etcd}, failover, measured),
-        "postgres": comparison_tables(operations, "PostgreSQL"),
-        "metering": metering_block(results["metering"]),
-        "conduit": f"{CONDUIT_SECURITY}\n\n{comparison_tables(endpoints, 'PostgreSQL')}",
-        "etcd": comparison_tables(etcd, "etcd"),
+        "readme": _readme_table(results),
+        "postgres": comparison_tables(results["postgres"], POSTGRES_CELLS, POSTGRES),
+        "metering": comparison_tables(results["metering"], {row.label: row.cell for row in metering.ROWS}, POSTGRES),
+        "conduit": f"{CONDUIT_SECURITY}\n\n{endpoints}",
+        "everyday": comparison_tables(results["everyday"], EVERYDAY_CELLS, measured_peers(results["everyday"])),
         **_of_queue(results["queue"]),
         "worker": "\n\n".join(_untitled(results["worker"])),
-        "fail-over": _failover(failover),
+        "fail-over": _failover(results["failover"].tables[0]),
+        "features": NOT_PUBLISHED,
+        "features-summary": NOT_PUBLISHED,
     }
+    if "features" in results:
+        blocks["features"], blocks["features-summary"] = _untitled(results["features"])
+    return blocks
 
 
-def metering_block(result: Result) -> str:
-    return comparison_tables({row.label: compare(result, row.cell, "postgres") for row in metering.ROWS}, "PostgreSQL")
+def measured_peers(result: Result) -> dict[str, str]:
+    """The peers that a record of the part `everyday` has."""
+    systems = {measure.system for measure in result.measures}
+    return {system: title for system, title in everyday.PEERS.items() if system in systems}
 
 
 def _untitled(result: Result) -> list[str]:
@@ -87,28 +94,35 @@ def _code_of(run: Run) -> str:
     return f"commit `{run.commit}`"
 
 
-def _readme_table(by_peer: Mapping[str, Mapping[str, Comparison]], failover: Table, measured: str) -> str:
-    rows = [
-        [title, peer, *(by_peer[peer][f"{label}, {callers}"].equation() for callers in (1, 32))]
-        for peer, titles in README_ROWS.items()
-        for label, title in titles.items()
-    ]
-    kills, median_s, max_s = _failover_figures(failover)
+def _readme_table(results: Mapping[str, Result]) -> str:
+    """Where both parts have a call, Flotta's rate is that of `everyday`."""
+    columns = {title: ("everyday", EVERYDAY_CELLS, peer) for peer, title in measured_peers(results["everyday"]).items()}
+    columns["PostgreSQL"] = ("postgres", POSTGRES_CELLS, "postgres")
+    rows = []
+    for label, title in README_ROWS.items():
+        pairs = [
+            compare(results[part], cells[label], peer) if label in cells else None
+            for part, cells, peer in columns.values()
+        ]
+        ours = next(pair.ours for pair in pairs if pair is not None)
+        rows.append([title, rate(ours), *("–" if pair is None else pair.ratio() for pair in pairs)])
+    _, median_s, _ = _failover_figures(results["failover"].tables[0])
     note = (
-        f"**Failover:** after `kill -9` of a storage node, writes resume in {median_s} s "
-        f"(median of {kills} kills; max {max_s} s).\n{measured}"
+        "Brackets show the range of the rounds. The ratios to PostgreSQL come from separate rounds, with typed rows.\n"
+        f"After `kill -9` of a storage node, writes resume in {median_s} s (median).\n"
+        f"{_measured([results[part] for part in ('everyday', 'postgres', 'failover')])}"
     )
-    return Table("", ["per second", "Flotta ÷", "1 caller", "32 callers"], rows, note).markdown()
+    header = ["operation, callers", "Flotta, per second", *(f"÷ {title}" for title in columns)]
+    return Table("", header, rows, note).markdown()
 
 
 def _of_queue(result: Result) -> dict[str, str]:
-    """The summary omits puts and single jobs, whose rates are in PostgreSQL's table."""
-    table = result.tables[0]
-    rows = {row[0]: row for row in table.rows}
-    kept = [rows[label] for label in (queues.CELERY, queues.WAITING, queues.FINISHED, queues.IDLE)]
-    delivery = rows[queues.DELIVERY][table.header.index("measured")]
-    summary = Table("", table.header, kept, f"{table.note} A job reaches a waiting consumer in {delivery}.")
-    return {"queue": "\n\n".join(_untitled(result)), "queue-summary": summary.markdown()}
+    """The ratios to plain puts and the CPU times go to bench/README.md, and the other rows to the page."""
+    ratios, costs = (replace(table, title="") for table in result.tables)
+    of_puts = [row for row in ratios.rows if row[0] in (queues.RATE, queues.BATCHED)]
+    details = replace(ratios, rows=of_puts, note="")
+    summary = replace(ratios, rows=[row for row in ratios.rows if row not in of_puts])
+    return {"queue": f"{details.markdown()}\n\n{costs.markdown()}", "queue-summary": summary.markdown()}
 
 
 def _failover(table: Table) -> str:
@@ -121,5 +135,10 @@ def _failover_figures(table: Table) -> list[str]:
 
 
 def _measured(results: Sequence[Result]) -> str:
-    days, machine = sorted({result.when[:10] for result in results}), results[0].machine
-    return f"Measured on {' and '.join(days)}, on {machine['cores']} cores ({machine['model']})."
+    days = sorted({result.when[:10] for result in results})
+    machine = results[0].machine
+    hardware = f"{machine['cores']} cores ({machine['model']})"
+    if "disk" in machine:  # a record is published with the facts that it has
+        disk = f"{machine['disk']} (fsync: {milliseconds(machine['fsync_ms'])} ms)"
+        hardware += f", {machine['memory_gib']} GiB of memory, and {disk}"
+    return f"Measured on {' and '.join(days)}, on {hardware}."

@@ -1,4 +1,4 @@
-"""The chart of the results: Flotta versus etcd."""
+"""The chart of the results: Flotta versus etcd and MongoDB."""
 
 from __future__ import annotations
 
@@ -11,7 +11,11 @@ from bench.reporting.svg import Bars, chart
 from bench.reporting.tables import by_cell
 
 CHART = "performance.svg"
-SYSTEMS = {"flotta": "Flotta (3 nodes, 3 coordinators, 1 gateway)", "etcd": "etcd (3 members)"}
+SYSTEMS = {
+    "flotta": "Flotta (3 nodes, 3 coordinators, 1 gateway)",
+    "etcd": "etcd (3 members)",
+    "mongodb": "MongoDB (3 members)",
+}
 OPERATIONS = {"read": "get", "put": "put", "swap": "swap", "transact": "transaction", "scan": "scan"}
 
 
@@ -30,6 +34,7 @@ def everyday_chart(result: Result) -> str:
         series = {
             label: [spread([measure.rate for measure in cells[calls[name].name][system]]) for name in OPERATIONS]
             for system, label in SYSTEMS.items()
+            if any(measure.system == system for measure in result.measures)
         }
         panels.append(Bars(title, labels, series))
     note = f"median of the rounds, whiskers: min and max; {result.machine['cores']} cores; {result.when[:10]}"

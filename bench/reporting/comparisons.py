@@ -1,4 +1,4 @@
-"""The published tables of Flotta and a peer. A row's ratio and both its rates come from the same rounds of one part."""
+"""The published tables of Flotta and its peers. A row's rates and ratios come from the same rounds of one part."""
 
 from __future__ import annotations
 
@@ -19,18 +19,9 @@ class Comparison(NamedTuple):
     ours: Sequence[Measure]
     theirs: Sequence[Measure]
 
-    def rates(self) -> list[str]:
-        return [f"{_median(rounds, 'rate'):,.0f}" for rounds in (self.ours, self.theirs)]
-
-    def ratio(self) -> Spread:
-        return ratio_of_medians([our.rate for our in self.ours], [their.rate for their in self.theirs])
-
-    def equation(self) -> str:
-        return f"{' ÷ '.join(self.rates())} = **{self.ratio().middle:.2f}**"
-
-    def costs(self) -> list[str]:
-        cpu = [rounded(_median(rounds, "servers_cpu_us")) for rounds in (self.ours, self.theirs)]
-        return [_latency(self.ours), _latency(self.theirs), *cpu]
+    def ratio(self) -> str:
+        """Of the median rates, with the range of the rounds."""
+        return ratio_text(ratio_of_medians([our.rate for our in self.ours], [their.rate for their in self.theirs]))
 
 
 def compare(result: Result, cell: Cell, peer: str) -> Comparison:
@@ -42,20 +33,28 @@ def compare(result: Result, cell: Cell, peer: str) -> Comparison:
     return Comparison(ours, theirs)
 
 
-def comparison_tables(rows: Mapping[str, Comparison], peer_title: str) -> str:
-    """Rates in one table and costs in another, since one table with all columns is too wide to read."""
-    rates = Table(
-        "",
-        ["operation, callers", "Flotta, per second", f"{peer_title}, per second", "ratio (min–max)"],
-        [[label, *row.rates(), row.ratio().text()] for label, row in rows.items()],
-    )
-    theirs = f"{peer_title}'s"
-    costs = Table(
-        "",
-        ["operation, callers", "Flotta's latency, ms", theirs, "Flotta's server CPU, µs", theirs],
-        [[label, *row.costs()] for label, row in rows.items()],
-    )
+def comparison_tables(result: Result, cells: Mapping[str, Cell], peers: Mapping[str, str]) -> str:
+    """Rates in one table and costs in another, since one table with all columns is too wide to read.
+
+    `cells` has the workloads by their labels, and `peers` the titles by the names of their systems.
+    """
+    rates = Table("", ["operation, callers", "Flotta, per second"], [])
+    for title in peers.values():
+        rates.header.extend([f"{title}, per second", "ratio (min–max)"])
+    theirs = [f"{title}'s" for title in peers.values()]
+    costs = Table("", ["operation, callers", "Flotta's latency, ms", *theirs, "Flotta's server CPU, µs", *theirs], [])
+    for label, cell in cells.items():
+        pairs = [compare(result, cell, peer) for peer in peers]
+        systems = [pairs[0].ours, *(pair.theirs for pair in pairs)]
+        of_peers = [text for pair in pairs for text in (rate(pair.theirs), pair.ratio())]
+        rates.rows.append([label, rate(pairs[0].ours), *of_peers])
+        cpu = [rounded(_median(rounds, "servers_cpu_us")) for rounds in systems]
+        costs.rows.append([label, *map(_latency, systems), *cpu])
     return f"{rates.markdown()}\n\nLatency and CPU time in the same rounds:\n\n{costs.markdown()}"
+
+
+def rate(rounds: Sequence[Measure]) -> str:
+    return f"{_median(rounds, 'rate'):,.0f}"
 
 
 def _median(rounds: Sequence[Measure], figure: str) -> float:
@@ -76,3 +75,14 @@ def milliseconds(value: float) -> str:
     if value < 0.05:
         return "< 0.1"
     return f"{value:.1f}" if value < 9.95 else rounded(value)
+
+
+def ratio_text(ratio: Spread) -> str:
+    return f"{two_digits(ratio.middle)} ({two_digits(ratio.low)}–{two_digits(ratio.high)})"
+
+
+def two_digits(ratio: float) -> str:
+    """More digits would only show noise."""
+    if ratio < 0.995:
+        return f"{ratio:.2f}"
+    return f"{ratio:.1f}" if ratio < 9.95 else rounded(ratio)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from importlib import metadata
 
 from bench import ROOT
+from bench.harness.mongodb import mongod_path
 from bench.postgres.cluster import program_path
 from bench.reporting.records import Run
 
@@ -17,14 +19,21 @@ PEERS = {
     "postgres": ("PostgreSQL", "asyncpg"),
     "metering": ("PostgreSQL", "asyncpg"),
     "conduit": ("PostgreSQL", "asyncpg", "FastAPI", "uvicorn"),
-    "everyday": ("etcd", "grpcio"),
+    "everyday": ("etcd", "grpcio", "MongoDB", "PyMongo"),
     "queue": ("Redis", "Celery"),
     "worker": ("PostgreSQL", "Procrastinate"),
+    "features": ("PostgreSQL", "psycopg", "etcd", "Redis", "sqlite-utils", "lmdb"),
     "sharded": ("Redis",),
     "gets": ("etcd",),
     "sizes": ("etcd",),
 }
-SERVERS = {"etcd": "etcd", "Redis": "redis-server"}
+SERVERS: dict[str, Callable[[], str]] = {
+    "PostgreSQL": partial(program_path, "postgres"),
+    "MongoDB": mongod_path,
+    "etcd": lambda: "etcd",
+    "Redis": lambda: "redis-server",
+}
+"""The paths of their programs. All other peers are Python packages."""
 WITHOUT_PAGES = (":!*.md", ":!bench/*.svg")  # publishing changes these, but not what is measured
 
 
@@ -51,10 +60,9 @@ def peer_versions(part: str) -> list[str]:
 
 
 def _version(name: str) -> str:
-    program = program_path("postgres") if name == "PostgreSQL" else SERVERS.get(name)
-    if program is None:
+    if name not in SERVERS:
         return metadata.version(name)
-    return str(re.findall(r"\d[\w.]*", _output([program, "--version"]))[0])
+    return str(re.findall(r"\d[\w.]*", _output([SERVERS[name](), "--version"]))[0])
 
 
 def _output(command: Sequence[str]) -> str:

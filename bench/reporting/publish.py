@@ -3,7 +3,8 @@
     python -m bench publish
 
 It replaces the text between `<!-- results: NAME -->` and `<!-- end of results -->`. It needs a record of every part of
-`make bench-page`, all from one machine. The Performance page is always written whole, since it names its run once.
+`make bench-page` except `features`, all from one machine. The Performance page is always written whole, since it names
+its run once.
 """
 
 from __future__ import annotations
@@ -19,15 +20,17 @@ from bench.reporting.charts import CHART, everyday_chart
 from bench.reporting.records import RESULTS, Result, load_all
 from bench.suite import PAGE_PARTS
 
-PAGES = ("docs/reference/performance.md", "README.md", "bench/README.md")
+PAGES = ("docs/reference/performance.md", "README.md", "bench/README.md", "bench/features.md")
+OPTIONAL_PARTS = ("features",)
 MARKED = re.compile(r"(<!-- results: ([\w-]+) -->\n).*?(<!-- end of results -->)", re.DOTALL)
 
 
 def publish(results: Mapping[str, Result], root: Path) -> list[str]:
     """Returns the paths that it wrote, relative to `root`."""
-    if missing := _missing(PAGE_PARTS, results):
+    parts = [part for part in PAGE_PARTS if part in results or part not in OPTIONAL_PARTS]
+    if missing := _missing(parts, results):
         raise SystemExit(f"error: some parts have no results; run `make bench-page PARTS={missing}`")
-    blocks = of_page(_from_one_machine(PAGE_PARTS, results))
+    blocks = of_page(_from_one_machine(parts, results))
     (root / "bench" / CHART).write_text(everyday_chart(results["everyday"]), "utf-8")
     return [*_fill_pages(blocks, root), f"bench/{CHART}"]
 

@@ -15,7 +15,10 @@ import pytest
 from bench import ROOT
 from bench.clients import everyday, sdk
 from bench.cluster import idle_machine
+from bench.features.groups import GROUPS
+from bench.harness.certificates import make_certificates
 from bench.harness.programs import Program
+from bench.postgres.cluster import postgres
 from bench.reporting.goals import GOALS
 from bench.reporting.records import load
 from tests.harness.cluster import process_cluster
@@ -35,7 +38,7 @@ def run(command: str, *words: str) -> subprocess.CompletedProcess[str]:
         env={**os.environ, **forked},
         capture_output=True,
         text=True,
-        timeout=110,
+        timeout=300,
         check=False,
     )
 
@@ -69,3 +72,33 @@ def test_idle_machine_is_measured_for_each_system(tmp_path: Path) -> None:
     processes = {row[0]: row[-1] for row in result.tables[0].rows}
     assert processes == {"flotta dev": "1", "flotta server": "5", "etcd": "1"}
     assert {goal.fact for goal in GOALS if goal.fact.startswith("idle flotta")} <= result.facts.keys()
+
+
+@pytest.mark.system
+def test_everyday_operations_run_on_flotta_etcd_and_mongodb(tmp_path: Path) -> None:
+    done = run("run", "--parts", "everyday", "--results", str(tmp_path))
+    assert done.returncode == 0, done.stdout + done.stderr
+    measured = {(measure.system, measure.cell) for measure in load(tmp_path / "quick.json").measures}
+    assert measured == {(system, row.cell.name) for system in ("flotta", *everyday.PEERS) for row in everyday.ROWS}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("group", GROUPS)
+def test_each_feature_has_the_right_result_on_flotta_and_its_peers(tmp_path: Path, group: str) -> None:
+    done = run("run", "--cases", group, "--results", str(tmp_path))
+    assert done.returncode == 0, done.stdout + done.stderr
+    rows = load(tmp_path / "quick.json").tables[0].rows
+    peers = {peer: cases for peer, cases in GROUPS[group].items() if peer != "flotta"}
+    expected = {(f"{group}.{name}", peer) for peer, cases in peers.items() for name in cases.names()}
+    assert {(case, peer) for case, peer, *_ in rows} == expected
+
+
+@pytest.mark.system
+def test_postgresql_starts_with_tls_and_reports_why_it_does_not(tmp_path: Path) -> None:
+    certificates = make_certificates(tmp_path / "certificates")
+    with postgres(tmp_path, standbys=0, certificates=certificates) as server:
+        assert "sslmode=verify-full" in server.url
+    certificates.key.chmod(0o644)
+    refused = pytest.raises(SystemExit, match=r"(?s)PostgreSQL exited with 1.*has group or world access")
+    with refused, postgres(tmp_path, standbys=0, certificates=certificates):
+        pass

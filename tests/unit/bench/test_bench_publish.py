@@ -10,6 +10,10 @@ from bench.clients import sharded
 from bench.clients.everyday import ROWS
 from bench.cluster import failover, scale_out
 from bench.conduit import run as conduit
+from bench.features import report as features
+from bench.features.costs import Cost
+from bench.features.inputs import Inputs
+from bench.features.report import Sample
 from bench.harness.stats import Measure
 from bench.postgres import metering
 from bench.postgres import run as postgres
@@ -17,8 +21,8 @@ from bench.queues import run as queues
 from bench.queues import workers
 from bench.queues.workloads import Round
 from bench.reporting import provenance
-from bench.reporting.blocks import of_page
-from bench.reporting.comparisons import milliseconds, rounded
+from bench.reporting.blocks import NOT_PUBLISHED, of_page
+from bench.reporting.comparisons import milliseconds, rounded, two_digits
 from bench.reporting.goals import GOALS
 from bench.reporting.headline import headline_table
 from bench.reporting.publish import MARKED, PAGES, publish
@@ -37,6 +41,12 @@ def versus_etcd(part, cells):
     measures = [measure("flotta", cell, 2468.0, 70.0) for cell in cells]
     measures += [measure("etcd", cell, 1234.0, 100.0) for cell in cells]
     return Result(part, [Table(part, ["workload"], [])], {}, measures, **STAMP)
+
+
+def with_mongodb(results):
+    """It has half of etcd's rate."""
+    measures = [*results["everyday"].measures, *(measure("mongodb", row.cell, 617.0, 900.0) for row in ROWS)]
+    return results | {"everyday": replace(results["everyday"], measures=measures)}
 
 
 def scaled(size, options):
@@ -63,7 +73,12 @@ def results(monkeypatch):
     blog += [measure("postgres", cell, 2000.0, 300.0) for cell in conduit.CELLS.values()]
     ledger = [measure("flotta", row.cell, 300.0, 900.0) for row in metering.ROWS]
     ledger += [measure("postgres", row.cell, 600.0, 300.0) for row in metering.ROWS]
+    scans = [
+        Sample("rows.scan", system, 1, 0, Cost(100, "rows", client_s, 0, 1))
+        for system, client_s in (("flotta", 0.3), ("PostgreSQL", 0.1))
+    ]
     parts = [
+        replace(features.result_of(scans, Inputs(), [], []), **STAMP),
         replace(metering.result_of(ledger), **STAMP),
         replace(conduit.result_of(blog), peers=["PostgreSQL 15.1", "FastAPI 1.0"], **STAMP),
         replace(postgres.result_of(shop), peers=["PostgreSQL 15.1"], **STAMP),
@@ -120,7 +135,7 @@ def test_publishing_fills_every_block_and_draws_the_chart(results, root):
     assert "EMPTY" not in text
     for expected in (
         "Measured on 2026-01-02, on 2 cores (m).",
-        "| scan of 100 rows, 8 | 2,468 | 1,234 | 2.00 (2.00–2.00) |",
+        "| scan of 100 rows, 8 | 2,468 | 1,234 | 2.0 (2.0–2.0) |",
         "| scan of 100 rows, 8 | 0.9 / 13 | 0.9 / 13 | 70 | 100 |",
         "| 10 | 0.81 | 0.95 |",
         "| Procrastinate | 500 |",
@@ -136,8 +151,8 @@ def test_the_page_needs_only_its_own_parts_and_names_its_run_once(results, root)
     given = suite.arguments(["--page"])
     assert not given.quick
     publish({part: results[part] for part in given.parts.split(",")}, root)
-    page, readme, more = ((root / name).read_text() for name in PAGES)
-    assert "EMPTY" not in page + readme + more
+    page, *others = ((root / name).read_text() for name in PAGES)
+    assert "EMPTY" not in "".join([page, *others])
     for expected in ("One run of commit `abc`", "2026-01-02", "PostgreSQL 15.1", "FastAPI 1.0"):
         assert page.count(expected) == 1
 
@@ -189,12 +204,53 @@ def test_a_run_records_changes_of_the_code_but_not_of_pages(tmp_path, monkeypatc
 
 def test_each_table_has_the_rates_of_its_own_part(results):
     blocks = of_page(results)
-    assert "| put, 32 | 2,468 | 1,234 | 2.00 (2.00–2.00) |" in blocks["etcd"]
-    assert "| put, 32 | 2,000 | 1,500 | 1.33 (1.33–1.33) |" in blocks["postgres"]
-    assert "| put | PostgreSQL | 450 ÷ 1,500 = **0.30** | 2,000 ÷ 1,500 = **1.33** |" in blocks["readme"]
-    assert "| put | etcd | 2,468 ÷ 1,234 = **2.00** | 2,468 ÷ 1,234 = **2.00** |" in blocks["readme"]
-    assert "writes resume in 0.81 s (median of 10 kills; max 0.95 s)" in blocks["readme"]
-    assert "put" not in blocks["queue-summary"]
+    assert "| put, 32 | 2,468 | 1,234 | 2.0 (2.0–2.0) |" in blocks["everyday"]
+    assert "| put, 32 | 2,000 | 1,500 | 1.3 (1.3–1.3) |" in blocks["postgres"]
+
+
+def test_the_readme_has_one_rate_for_each_call_and_a_ratio_for_each_peer(results):
+    lines = of_page(with_mongodb(results))["readme"].splitlines()
+    assert lines[0] == "| operation, callers | Flotta, per second | ÷ etcd | ÷ MongoDB | ÷ PostgreSQL |"
+    assert [line for line in lines if line.startswith("| put, 32")] == [
+        "| put, 32 | 2,468 | 2.0 (2.0–2.0) | 4.0 (4.0–4.0) | 1.3 (1.3–1.3) |"
+    ]
+    assert "| put, take and acknowledge a job, 32 | 2,000 | – | – | 1.3 (1.3–1.3) |" in lines
+    assert "After `kill -9` of a storage node, writes resume in 0.81 s (median)." in lines
+
+
+def test_mongodb_is_published_only_if_it_was_measured(results, root):
+    chart = root / "bench" / "performance.svg"
+    publish(results, root)
+    assert "MongoDB" not in "".join(of_page(results).values()) + chart.read_text()
+    publish(with_mongodb(results), root)
+    assert "| get, 1 | 2,468 | 1,234 | 2.0 (2.0–2.0) | 617 | 4.0 (4.0–4.0) |" in pages(root)
+    assert "| get, 1 | 0.9 / 13 | 0.9 / 13 | 0.9 / 13 | 70 | 100 | 900 |" in pages(root)
+    assert "MongoDB" in chart.read_text()
+
+
+def test_features_are_published_only_if_they_were_measured(results, root):
+    publish(results, root)
+    assert "| rows.scan | PostgreSQL | 3.0 |" in (root / "bench/features.md").read_text()
+    assert "| 1× | 3.0 | 0 | 1 | 0 | 0 |" in (root / PAGES[0]).read_text()
+    with pytest.raises(SystemExit, match="PARTS=features"):
+        publish(results | {"features": Result("features", [], {}, errors=["part features failed"])}, root)
+    del results["features"]
+    publish(results, root)
+    assert "rows.scan" not in pages(root)
+    assert pages(root).count(NOT_PUBLISHED) == 2
+
+
+def test_the_hardware_line_names_memory_and_disk(results):
+    machine = {"cores": 2, "model": "m", "memory_gib": 8, "disk": "xfs on d", "fsync_ms": 0.42}
+    blocks = of_page({part: replace(result, machine=machine) for part, result in results.items()})
+    for name in ("run", "readme"):
+        assert "on 2 cores (m), 8 GiB of memory, and xfs on d (fsync: 0.4 ms)." in blocks[name]
+
+
+def test_each_row_of_the_queue_is_published_once(results, root):
+    publish(results, root)
+    assert [pages(root).count(f"| {label} |") for label in [*queues.RATIOS, queues.IDLE]] == [1] * 7
+    assert "The long queue has 1,000 jobs. The run had time to finish only 900 of them." in pages(root)
 
 
 def test_a_ratio_divides_the_rates_beside_it_and_has_the_range_of_the_rounds(results):
@@ -214,17 +270,16 @@ def test_a_ratio_divides_the_rates_beside_it_and_has_the_range_of_the_rounds(res
     results["queue"] = replace(queues.result_of(jobs, 0, 1, 1), **STAMP)
     results["worker"] = replace(workers.result_of(settings, settings, [*zip(ours, theirs, strict=True)]), **STAMP)
     blocks = of_page(results)
-    assert "| get, 1 | 200 | 400 | 0.50 (0.25–2.00) |" in blocks["etcd"]
-    assert f"| {queues.CELERY} | 200/s | 400/s | 0.50 (0.25–2.00) |" in blocks["queue-summary"]
-    assert "| 200 | 0.50 (0.25–2.00) | 1 | 1 |\n| Procrastinate | 1 × 8 | 400 |" in blocks["worker"]
+    assert "| get, 1 | 200 | 400 | 0.50 (0.25–2.0) |" in blocks["everyday"]
+    assert f"| {queues.CELERY} | 200/s | 400/s | 0.50 (0.25–2.0) |" in blocks["queue-summary"]
+    assert "| 200 | 0.50 (0.25–2.0) | 1 | 1 |\n| Procrastinate | 1 × 8 | 400 |" in blocks["worker"]
 
 
 def test_conduit_is_published_with_its_write_and_its_security(results, root):
     publish(results, root)
-    page, readme, _ = ((root / name).read_text() for name in PAGES)
+    page = (root / PAGES[0]).read_text()
     assert "| add a favorite, 32 | 320 | 2,000 | 0.16 (0.16–0.16) |" in page
     assert "Both databases require TLS" in page
-    assert "| a blog's article, over HTTP | PostgreSQL | 200 ÷ 2,000 = **0.10** | 240 ÷ 2,000 = **0.12** |" in readme
 
 
 @pytest.mark.parametrize("systems", [{"postgres"}, {"flotta", "postgres"}])
@@ -309,3 +364,4 @@ def test_a_failed_part_fails_the_run_but_the_others_are_saved(results, tmp_path,
 def test_results_are_rounded_consistently():
     assert [rounded(value) for value in (7.4, 104, 999, 3050, 273_469)] == ["7", "100", "1,000", "3,100", "273,500"]
     assert [milliseconds(value) for value in (0.04, 0.94, 9.94, 9.96, 193.6)] == ["< 0.1", "0.9", "9.9", "10", "190"]
+    assert [two_digits(value) for value in (0.234, 0.996, 1.549, 9.96, 14.77)] == ["0.23", "1.0", "1.5", "10", "15"]

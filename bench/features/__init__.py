@@ -1,0 +1,1 @@
+"""The part `features`: each feature through each interface, compared with a peer."""
