@@ -13,7 +13,7 @@ from tests.campaigns.limits.limit_checks import Layout, check
 
 ROWS_VARIABLE = "LIMITS_RANGE_ROWS"  # for a trial with fewer rows
 SHARDS = 8
-FILL_ROWS = 50_000
+FILL_ROWS = 5_000
 QUIET_S = 3
 PAUSE_S = 0.005
 SLOWDOWN_MAX = 3

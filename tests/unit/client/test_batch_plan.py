@@ -39,6 +39,12 @@ def test_wave_has_bounded_bytes_but_at_least_one_batch():
     assert [[batch.keys for batch in wave] for wave in waves] == [[[b"a"]], [[b"b"], [b"c"]], [[b"d"]]]
 
 
+def test_wave_has_bounded_rows():
+    keys = [b"%d" % number for number in range(20_000)]
+    waves = waves_of(BatchQueue(keys, len, BatchLimits(rows=6_000), Layout()))
+    assert [[len(batch.keys) for batch in wave] for wave in waves] == [[6_000, 6_000], [6_000, 2_000]]
+
+
 def test_misplaced_batch_passes_its_id_on_and_regroups_the_unsent_keys():
     queue = BatchQueue(KEYS, len, BatchLimits(rows=100), Layout())
     (first,) = queue.take_wave(1)

@@ -24,7 +24,9 @@ SizeOf = Callable[[bytes], int]
 """The bytes that a key's compares and steps add to a commit."""
 
 WAVE_BATCHES_MAX: Final = 16
-WAVE_BYTES_MAX: Final = 16 << 20  # of several batches
+# A wave of several batches shares one timeout, and other clients of its nodes wait behind it.
+WAVE_ROWS_MAX: Final = 16_000
+WAVE_BYTES_MAX: Final = 16 << 20
 _ROW_REASONS: Final = (ErrorReason.EXPIRY_PASSED, ErrorReason.TRANSACTION_TOO_LARGE)
 
 
@@ -133,11 +135,13 @@ class BatchQueue:
     def take_wave(self, batches_max: int = WAVE_BATCHES_MAX) -> list[Batch]:
         """The batches to send together."""
         wave: list[Batch] = []
+        rows = 0
         size = 0
         while self and len(wave) < batches_max:
             stack = self._parts or self._unsent
+            rows += len(stack[-1].keys)
             size += stack[-1].size
-            if wave and size > WAVE_BYTES_MAX:
+            if wave and (rows > WAVE_ROWS_MAX or size > WAVE_BYTES_MAX):
                 break
             wave.append(stack.pop())
         return wave
