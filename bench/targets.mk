@@ -7,11 +7,11 @@ bench-tools:
 tool-%:
 	@scripts/go_tools.sh $*
 
-bench: bench-tools build-release ## compare with PostgreSQL and etcd, and measure scale-out and failover (about 45 minutes); PARTS=a,b selects parts
+bench: bench-tools build-release ## compare with PostgreSQL, etcd and MongoDB, and measure scale-out and failover (about an hour); PARTS=a,b selects parts
 	scripts/setup_bench.sh  # the other systems' clients are installed into the built environment
 	$(PYTHON) -m bench run $(if $(PARTS),--parts $(PARTS))
 
-bench-page: build-release ## measure and write the Performance page (about 25 minutes); PARTS=a,b only measures those parts
+bench-page: build-release ## measure and write the Performance page (about 40 minutes); PARTS=a,b only measures those parts
 	scripts/setup_bench.sh --page
 	$(PYTHON) -m bench run --page $(if $(PARTS),--parts $(PARTS))
 	$(if $(PARTS),,$(PYTHON) -m bench publish)

@@ -79,18 +79,19 @@ class OnFlotta(Rows, FlottaCases):
     def time_scan_typed(self) -> None:
         self._scan(Order)
 
-    def _build_index(self, fields: list[str], *, unique: bool) -> None:
-        table = self._unchanged
+    def _build_index(self, table: Table[Order], fields: list[str], *, unique: bool) -> None:
         with self.timed(len(self.orders), "rows"):
             index = table.create_index("built", fields, unique=unique)
         expect(index.count(), len(self.orders))
         table.drop_index("built")
 
     def time_index(self) -> None:
-        self._build_index(["customer", "placed"], unique=False)
+        self._build_index(self._unchanged, ["customer", "placed"], unique=False)
 
     def time_index_unique(self) -> None:
-        self._build_index(["note"], unique=True)
+        """Without tags, a unique index needs a table with one shard."""
+        table = self._unchanged if self.inputs.shards == 1 else self.filled_table("changed", Order, shards=1)
+        self._build_index(table, ["note"], unique=True)
 
     def time_rewrite(self) -> None:
         table = self.filled_table("changed", Order)

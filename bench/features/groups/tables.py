@@ -1,6 +1,7 @@
 """Many tables: creating, listing and dropping them, and the admin API and console that show them.
 
-The peer of an HTTP request is `/livez` of the same service, which does no work.
+Each has one shard, so that a node can hold them all. The peer of an HTTP request is `/livez` of the same service,
+which does no work.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class OnFlotta(Requests):
 
     def _create(self) -> None:
         for name in sorted(set(self.tables) - set(self._existing())):
-            self.client.create_table(name, shards=self.inputs.shards)
+            self.client.create_table(name)
 
     def _drop(self) -> None:
         for name in self._existing():

@@ -1,11 +1,12 @@
 """The part `features`: its cases, inputs, options and tables. tests/e2e/bench runs the cases."""
 
 import contextlib
+import re
 from dataclasses import asdict
 
 import pytest
 
-from bench import suite
+from bench import ROOT, suite
 from bench.features import run as features
 from bench.features.cases import WrongResultError
 from bench.features.costs import Cost
@@ -75,6 +76,12 @@ def test_options_select_the_part_and_make_the_run_no_record():
     whole = suite.arguments(["--parts", "features"])
     assert (whole.quick, whole.cases, whole.feature_rounds, whole.rounds) == (False, CASES, 1, 5)
     assert suite.arguments(["--parts", "features", "--rounds", "5"]).feature_rounds == 5
+
+
+def test_the_documented_commands_select_the_part():
+    commands = re.findall(r"^\.venv/bin/python -m bench run ([^#\n]+)", (ROOT / "bench/features.md").read_text(), re.M)
+    words = [command.replace("../old", str(ROOT)).split() for command in commands]
+    assert [suite.arguments(command).parts for command in words] == ["features"] * 5
 
 
 @pytest.mark.parametrize(
