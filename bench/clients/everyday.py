@@ -61,6 +61,8 @@ def run(given: Namespace, folder: Path) -> Result:
         members = stack.enter_context(etcd(folder / "members"))
         clients.append(WithClient(folder / "etcd-client", members, PROGRAMS))
         replica_set = stack.enter_context(mongodb(folder / "replica-set"))
+        if not given.smoke:
+            replica_set.require_release_build()
         clients.append(WithClient(folder / "mongodb-client", replica_set, PROGRAMS))
         cells: dict[str, tuple[Target, Sequence[Cell]]] = {}
         for client in clients:

@@ -16,7 +16,7 @@ from bench.harness.machine import wait_for_port
 from bench.harness.systems import Target, processes
 from scripts.free_ports import free_base_port
 
-INSTALLED = ROOT / "build" / "mongodb" / "bin" / "mongod"
+INSTALLED = str(ROOT / "build" / "mongodb" / "bin" / "mongod")
 MEMBERS = 3
 REPLICA_SET = "bench"
 READY_S_MAX = 90
@@ -32,7 +32,7 @@ def driver() -> Any:
 
 
 def mongod_path() -> str:
-    path = str(INSTALLED) if INSTALLED.exists() else shutil.which("mongod")
+    path = shutil.which("mongod") or shutil.which(INSTALLED)
     if path is None:
         raise SystemExit("error: MongoDB is not installed; run `make bench-tools`")
     return path
@@ -57,6 +57,12 @@ class MongoDb(Target):
             client.admin.command("replSetInitiate", {"_id": REPLICA_SET, "members": members, "settings": SETTINGS})
             _retrying()(client.admin.command, "replSetStepUp")  # instead of waiting for the election timeout
         self._wait_for_replication()
+
+    def require_release_build(self) -> None:
+        """A debug build runs extra checks, so its results would favour Flotta."""
+        with self._client() as client:
+            if client.admin.command("buildInfo")["debug"]:
+                raise SystemExit(f"error: {mongod_path()} is a debug build; put a release build of mongod on the PATH")
 
     def resume(self) -> None:
         super().resume()
