@@ -60,10 +60,9 @@ def test_session_reads_its_own_deletions(site):
     session = site.client.table("queues").session()
     for key in KEYS:
         site.run(session.put(key, b"v"))
-    before = dict(session._calls.session._revisions)
+    assert len(session._calls.session._revisions) == 2
     assert site.run(session.delete_many([*KEYS, *KEYS, b"absent"])) == len(KEYS)
-    after = session._calls.session._revisions
-    assert len(before) == 2 and all(after[shard] > revision for shard, revision in before.items())
+    assert not session._calls.session._revisions  # so the next reads are STRONG
     assert site.run(session.get_many(KEYS, consistency=Consistency.EVENTUAL)) == [None] * len(KEYS)
 
 

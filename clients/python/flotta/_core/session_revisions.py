@@ -50,10 +50,18 @@ class SessionRevisions:
         """Take note of a response. True: the shard has not reached the session's revision, and the request, STRONG now,
         is to be sent again."""
         code = response.status.code
+        count = response.shard_count
+        revision = response.revision
         if code in (Status.TIMEOUT, Status.INTERNAL) and not isinstance(request, pb.GetRequest):
             self.forget(request.key)
         if code in _DATA_DEPENDENT:
-            self.note_revision(request.key, response.status.shard_id, response.shard_count, response.revision)
+            table_id = table_of(response.status.shard_id)
+            index = table_key_hash(table_id, request.key) % (count or 1)
+            if not count or not revision or response.status.shard_id != shard_name(table_id, index):
+                # The response has no revision, or the number of shards changed while the request was in flight.
+                self.forget(request.key)
+            else:
+                self._record(table_id, count, index, revision)
         if not isinstance(request, pb.GetRequest) or request.options.read_mode != pb.READ_YOUR_WRITES:
             return False
         if code != Status.PRECONDITION_FAILED:
@@ -61,16 +69,6 @@ class SessionRevisions:
         self.forget(request.key)
         make_strong(request)
         return True
-
-    def note_revision(self, key: bytes, shard_id: str, shards: int, revision: int) -> None:
-        """Take note of an answer about the rows of the key's shard."""
-        table_id = table_of(shard_id)
-        index = table_key_hash(table_id, key) % (shards or 1)
-        if not shards or not revision or shard_id != shard_name(table_id, index):
-            # The response has no revision, or the number of shards changed while the request was in flight.
-            self.forget(key)
-        else:
-            self._record(table_id, shards, index, revision)
 
     def forget(self, key: bytes) -> None:
         """Make the next read of the key's shard STRONG."""

@@ -20,18 +20,15 @@ class AsyncKeyDeleter:
 
     def __init__(self, calls: AsyncCalls, timeout_ms: Duration | None) -> None:
         self._writer = AsyncBatchWriter(calls, timeout_ms, limits=LIMITS)
-        self._session = calls.session
         self.deleted = 0
 
     async def delete(self, keys: Keys) -> None:
         """Delete distinct keys."""
-        async for _, batch, response, error in self._writer.write(keys, _txn_of):
-            if error is not None:
-                self._writer.fail(error)
-                continue
-            self.deleted += sum(map(_COUNT, response.results))
-            if self._session is not None:
-                self._session.note_revision(batch[0], response.status.shard_id, response.shard_count, response.version)
+        async for outcome in self._writer.write(keys, _txn_of):
+            if outcome.error is None:
+                self.deleted += sum(map(_COUNT, outcome.response.results))
+            else:
+                self._writer.fail(outcome.error)
 
 
 async def delete_many(calls: AsyncCalls, keys: Keys, timeout_ms: Duration | None) -> int:
@@ -39,11 +36,10 @@ async def delete_many(calls: AsyncCalls, keys: Keys, timeout_ms: Duration | None
     deleter = AsyncKeyDeleter(calls, timeout_ms)
     try:
         await deleter.delete(list(dict.fromkeys(keys)))
-    except BaseException:
-        if calls.session is not None:  # a commit without an answer may have been done
+    finally:
+        if calls.session is not None:  # a commit reports no revision, and on a mirror its version is the source's
             for key in keys:
                 calls.session.forget(key)
-        raise
     return deleter.deleted
 
 
