@@ -1,14 +1,14 @@
 """Storage for the rate limiters of `limits`. Importing this module registers the URL schemes.
 
-Fixed and sliding windows are counters, which never conflict. A moving window is one row with the time and cost of each
-hit, changed in a transaction. Those queue in a burst, so they get a long timeout. A read with the short timeout comes
-first: it detects an outage, and keeps refused hits out of the queue. Every row has a TTL.
+Fixed and sliding windows are counters, which never conflict. A hit of a moving window reads its row, and replaces it if
+it is unchanged. Otherwise, or if it also has a page to store, it runs a transaction. Those queue in a burst, so writes
+get a long timeout. The read has the short one: it detects an outage, and keeps refused hits out of the queue. Every row
+has a TTL.
 """
 
 from __future__ import annotations
 
 import math
-import struct
 import time
 from collections.abc import Mapping
 
@@ -18,13 +18,13 @@ from limits.storage.base import TimestampedSlidingWindow
 
 import flotta
 from flotta._core.arguments import as_ttl
+from flotta.contrib._moving_window import PAGES, MovingWindow
 from flotta.contrib._tables import fit_key, refuse_tenant_options, shared_table, warn_of_unknown_options
 
 TIMEOUT_MS = 500  # a limiter is on the path of every request
 LONG_TIMEOUT_MS = 10_000  # for work that takes long on a healthy cluster
 COUNTERS = "limits:count:"
 HITS = "limits:hits:"
-_HIT = struct.Struct("<dq")  # seconds since 1970, cost
 Row = flotta.Entry[bytes] | None
 
 
@@ -54,19 +54,42 @@ def _expiry(row: Row) -> float:
     return row.expire_time_ms / 1000 if row else time.time()
 
 
-def _hits(row: Row, expiry: int) -> list[tuple[float, int]]:
-    start = time.time() - expiry
-    return [hit for hit in _HIT.iter_unpack(row.value if row else b"") if hit[0] > start]
+def _read_window(
+    rows: flotta.Table[bytes] | flotta.Transaction[bytes], name: bytes, expiry: int
+) -> tuple[MovingWindow, int]:
+    """A moving window, and the version of its row."""
+    row = rows.get(name)
+    window = MovingWindow(name, row.value if row else b"", expiry, time.time())
+    while window.needs_page:
+        start, end = window.page_range()
+        window.open_page(next(iter(rows.scan(start=start, end=end, limit=1)), None))
+    return window, row.version if row else 0
 
 
-def _moving_window(hits: list[tuple[float, int]]) -> tuple[float, int]:
-    return min((at for at, _ in hits), default=time.time()), sum(cost for _, cost in hits)
+async def _aread_window(
+    rows: flotta.AsyncTable[bytes] | flotta.AsyncTransaction[bytes], name: bytes, expiry: int
+) -> tuple[MovingWindow, int]:
+    row = await rows.get(name)
+    window = MovingWindow(name, row.value if row else b"", expiry, time.time())
+    while window.needs_page:
+        start, end = window.page_range()
+        if isinstance(rows, flotta.AsyncTable):
+            window.open_page(await rows.scan(start=start, end=end, limit=1).first())
+        else:
+            window.open_page(next(iter(await rows.scan(start=start, end=end, limit=1)), None))
+    return window, row.version if row else 0
 
 
-def _with_hit(row: Row, limit: int, expiry: int, amount: int) -> bytes:
-    """The value of a moving window with one more hit; empty if that exceeds the limit."""
-    hits = [*_hits(row, expiry), (time.time(), amount)]
-    return b"" if _moving_window(hits)[1] > limit else b"".join(_HIT.pack(*hit) for hit in hits)
+def _put_hit(
+    t: flotta.Transaction[bytes] | flotta.AsyncTransaction[bytes],
+    name: bytes,
+    window: MovingWindow,
+    amount: int,
+    expiry: int,
+) -> None:
+    if page := window.add(amount):
+        t.put(page.key, page.value, ttl_ms=as_ttl(page.ttl_ms))
+    t.put(name, window.row(), ttl_ms=as_ttl(expiry * 1000))
 
 
 def _sliding_window(rows: list[Row], expiry: int, now: float) -> tuple[int, float, int, float]:
@@ -118,6 +141,7 @@ class Storage(
             for prefix in (COUNTERS, HITS):
                 count += table.count(prefix, timeout_ms=self._long_ms)
                 table.delete_range(prefix, count=False, timeout_ms=self._long_ms)
+            table.delete_range(PAGES, count=False, timeout_ms=self._long_ms)
             return count
 
         return self._run(delete)
@@ -126,17 +150,31 @@ class Storage(
         self._run(lambda table: table.delete_many([_counter_key(key), _hits_key(key)]))
 
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
-        def acquire(t: flotta.Transaction[bytes]) -> bool:
-            if value := _with_hit(t.get(_hits_key(key)), limit, expiry, amount):
-                t.put(_hits_key(key), value, ttl_ms=as_ttl(expiry * 1000))
-            return bool(value)
+        name = _hits_key(key)
+        ttl_ms = as_ttl(expiry * 1000)
 
-        if not _with_hit(self._run(lambda table: table.get(_hits_key(key))), limit, expiry, amount):
-            return False
-        return self._run(lambda table: table.transact(acquire, timeout_ms=self._long_ms))
+        def acquire(table: flotta.Table[bytes]) -> bool:
+            window, version = _read_window(table, name, expiry)
+            if window.cost() + amount > limit:
+                return False
+            if window.add(amount) is None:
+                update = table.conditional().if_version(name, version).put(name, window.row(), ttl_ms=ttl_ms)
+                if update.commit(timeout_ms=self._long_ms).succeeded:
+                    return True
+            return table.transact(acquire_in_turn, timeout_ms=self._long_ms)
+
+        def acquire_in_turn(t: flotta.Transaction[bytes]) -> bool:
+            window, _ = _read_window(t, name, expiry)
+            if window.cost() + amount > limit:
+                return False
+            _put_hit(t, name, window, amount, expiry)
+            return True
+
+        return self._run(acquire)
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
-        return _moving_window(_hits(self._run(lambda table: table.get(_hits_key(key))), expiry))
+        window, _ = self._run(lambda table: _read_window(table, _hits_key(key), expiry))
+        return window.first_hit_s(), window.cost()
 
     def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         keys = _window_keys(key, expiry, now := time.time())
@@ -193,6 +231,7 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
             for prefix in (COUNTERS, HITS):
                 count += await table.count(prefix, timeout_ms=self._long_ms)
                 await table.delete_range(prefix, count=False, timeout_ms=self._long_ms)
+            await table.delete_range(PAGES, count=False, timeout_ms=self._long_ms)
             return count
 
         return await self._run(delete)
@@ -201,17 +240,31 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
         await self._run(lambda table: table.delete_many([_counter_key(key), _hits_key(key)]))
 
     async def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
-        async def acquire(t: flotta.AsyncTransaction[bytes]) -> bool:
-            if value := _with_hit(await t.get(_hits_key(key)), limit, expiry, amount):
-                t.put(_hits_key(key), value, ttl_ms=as_ttl(expiry * 1000))
-            return bool(value)
+        name = _hits_key(key)
+        ttl_ms = as_ttl(expiry * 1000)
 
-        if not _with_hit(await self._run(lambda table: table.get(_hits_key(key))), limit, expiry, amount):
-            return False
-        return await self._run(lambda table: table.transact(acquire, timeout_ms=self._long_ms))
+        async def acquire(table: flotta.AsyncTable[bytes]) -> bool:
+            window, version = await _aread_window(table, name, expiry)
+            if window.cost() + amount > limit:
+                return False
+            if window.add(amount) is None:
+                update = table.conditional().if_version(name, version).put(name, window.row(), ttl_ms=ttl_ms)
+                if (await update.commit(timeout_ms=self._long_ms)).succeeded:
+                    return True
+            return await table.transact(acquire_in_turn, timeout_ms=self._long_ms)
+
+        async def acquire_in_turn(t: flotta.AsyncTransaction[bytes]) -> bool:
+            window, _ = await _aread_window(t, name, expiry)
+            if window.cost() + amount > limit:
+                return False
+            _put_hit(t, name, window, amount, expiry)
+            return True
+
+        return await self._run(acquire)
 
     async def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
-        return _moving_window(_hits(await self._run(lambda table: table.get(_hits_key(key))), expiry))
+        window, _ = await self._run(lambda table: _aread_window(table, _hits_key(key), expiry))
+        return window.first_hit_s(), window.cost()
 
     async def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         keys = _window_keys(key, expiry, now := time.time())
