@@ -11,16 +11,17 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from datetime import timedelta
-from itertools import islice
+from itertools import groupby, islice
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from flotta_cluster.requests.omitted import OMITTED
 from langgraph.checkpoint.base import WRITES_IDX_MAP, BaseCheckpointSaver, CheckpointTuple, get_checkpoint_metadata
 
-from flotta import AsyncTable, AsyncTransaction, Entry, InvalidArgumentError, Table, Transaction
+from flotta import AsyncTable, AsyncTransaction, Entry, InvalidArgumentError, Page, Table, Transaction
 from flotta._core import arguments
 from flotta.contrib._tables import fit_key, shared_table
 
@@ -33,9 +34,12 @@ __all__ = ["Saver"]
 
 PART_BYTES_MAX = 240  # a key has four such parts
 PAGE_SIZE = 100
+PAGE_BYTES = 2 << 20
+FIRST_PAGE_SIZE = 4  # of `get_many`, which has no limit in bytes
 WRITES_MARGIN_MS = 3_600_000  # LangGraph may store writes before their checkpoint, and they must not expire before it
 Filter = dict[str, Any] | None
 Writes = Sequence[tuple[str, Any]]
+PendingWrites = list[tuple[str, str, Any]]
 
 
 class Saver(BaseCheckpointSaver[int]):
@@ -89,27 +93,31 @@ class Saver(BaseCheckpointSaver[int]):
     def list(
         self, config: Config | None, *, filter: Filter = None, before: Config | None = None, limit: int | None = None
     ) -> Iterator[CheckpointTuple]:
-        def read(table: Table[bytes]) -> Sequence[CheckpointTuple]:
-            rows = _Query(config, filter, before, limit).read(table)
-            matches = (saved for row in rows if (saved := self._match(row, filter)))
-            return [self._with_writes(saved, table.scan(_writes_key(saved))) for saved in islice(matches, limit)]
+        query = _Query(config, filter, before, limit)
 
-        yield from self._table.run(read)
+        def read_page(table: Table[bytes]) -> Sequence[CheckpointTuple]:
+            matches = self._matches(query.read_page(table), filter, query.wanted)
+            return self._with_writes(matches, [row for keys in _write_ranges(matches) for row in table.scan(**keys)])
+
+        while query.has_more:
+            page = self._table.run(read_page)
+            query.advance(len(page))
+            yield from page
 
     async def alist(
         self, config: Config | None, *, filter: Filter = None, before: Config | None = None, limit: int | None = None
     ) -> AsyncIterator[CheckpointTuple]:
-        async def read(table: AsyncTable[bytes]) -> Sequence[CheckpointTuple]:
-            matches = []
-            async for row in _Query(config, filter, before, limit).aread(table):
-                if saved := self._match(row, filter):
-                    matches.append(self._with_writes(saved, [write async for write in table.scan(_writes_key(saved))]))
-                    if len(matches) == limit:
-                        break
-            return matches
+        query = _Query(config, filter, before, limit)
 
-        if limit != 0:
-            for saved in await self._table.arun(read):
+        async def read_page(table: AsyncTable[bytes]) -> Sequence[CheckpointTuple]:
+            matches = self._matches(await query.aread_page(table), filter, query.wanted)
+            writes = [row for keys in _write_ranges(matches) async for row in table.scan(**keys)]
+            return self._with_writes(matches, writes)
+
+        while query.has_more:
+            page = await self._table.arun(read_page)
+            query.advance(len(page))
+            for saved in page:
                 yield saved
 
     def delete_thread(self, thread_id: str) -> None:
@@ -209,6 +217,11 @@ class Saver(BaseCheckpointSaver[int]):
         for key in rows.keys() - {entry.key for entry in stored if entry is not None}:
             t.put(key, rows[key], ttl_ms=self._writes_ttl_ms)
 
+    def _matches(self, rows: Iterable[Entry[bytes]], filter: Filter, limit: int | None) -> dict[bytes, CheckpointTuple]:
+        """The first checkpoints that pass the filter, by the prefix of their writes' keys."""
+        matches = ((b"w" + row.key[1:], saved) for row in rows if (saved := self._match(row, filter)))
+        return dict(islice(matches, limit))
+
     def _match(self, row: Entry[bytes], filter: Filter) -> CheckpointTuple | None:
         head, data = _split(row.value)
         thread, namespace, checkpoint_id = head["place"]
@@ -218,11 +231,19 @@ class Saver(BaseCheckpointSaver[int]):
         parent = _config(thread, namespace, head["parent"]) if head["parent"] else None
         return CheckpointTuple(_config(thread, namespace, checkpoint_id), checkpoint, metadata, parent)
 
-    def _with_writes(self, saved: CheckpointTuple, rows: Iterable[Entry[bytes]]) -> CheckpointTuple:
+    def _with_writes(
+        self, matches: dict[bytes, CheckpointTuple], rows: Iterable[Entry[bytes]]
+    ) -> Sequence[CheckpointTuple]:
+        """The checkpoints with their pending writes. `rows` may also have those of other checkpoints."""
+        rows_by_prefix = defaultdict(list)
+        for row in rows:
+            rows_by_prefix[_parent_key(_parent_key(row.key))].append(row)
+        return [saved._replace(pending_writes=self._writes(rows_by_prefix[key])) for key, saved in matches.items()]
+
+    def _writes(self, rows: Iterable[Entry[bytes]]) -> PendingWrites:
         ordered = sorted((_split(row.value) for row in rows), key=lambda write: write[0]["order"])
         load = self.serde.loads_typed
-        writes = [(head["order"][1], head["channel"], load((head["type"], data))) for head, data in ordered]
-        return saved._replace(pending_writes=writes)
+        return [(head["order"][1], head["channel"], load((head["type"], data))) for head, data in ordered]
 
     def _dump(self, value: object, **head: object) -> bytes:
         head["type"], data = self.serde.dumps_typed(value)
@@ -230,13 +251,22 @@ class Saver(BaseCheckpointSaver[int]):
 
 
 class _Query:
-    """The narrowest scan that has all matches. Keys are in checkpoint order only within a namespace, so a query
-    across namespaces scans just the keys, sorts them, and then reads as many values as it needs."""
+    """Reads the checkpoints of the narrowest range that has all matches, newest first, a page at a time.
+
+    Keys are in checkpoint order only within a namespace. So a query across namespaces first scans just the keys, and
+    sorts them. Only `advance` moves on to the next page, so a read can be retried.
+    """
 
     def __init__(self, config: Config | None, filter: Filter, before: Config | None, limit: int | None) -> None:
+        self.wanted = limit
+        self.has_more = limit != 0
         self._id = _id(config)
         self._before = _id(before)
-        self._page_size = min(limit, PAGE_SIZE) if limit and not filter else PAGE_SIZE
+        self._is_filtered = bool(filter)
+        self._page: Sequence[Entry[bytes]] = ()
+        self._is_last_page = False
+        self._keys: list[bytes] | None = None  # across namespaces: those that are left, oldest first
+        self._keys_per_page = FIRST_PAGE_SIZE
         self._prefix = b"c/"
         self._end: bytes = OMITTED
         self._is_ordered = False
@@ -246,33 +276,60 @@ class _Query:
             self._is_ordered = given.get("checkpoint_ns") is not None
             if self._is_ordered:
                 self._prefix = _key("c", thread, namespace, self._id) if self._id else _key("c", thread, namespace)
-                if self._before and self._id:  # that bound is outside the prefix, so `_pages` applies it
+                if self._before and self._id:  # that bound is outside the prefix, so `_sorted_keys` applies it
                     self._is_ordered = False
                 elif self._before:
                     self._end = _key("c", thread, namespace, self._before)
 
-    def read(self, table: Table[bytes]) -> Iterator[Entry[bytes]]:
+    def read_page(self, table: Table[bytes]) -> Sequence[Entry[bytes]]:
         if self._is_ordered:
-            yield from table.scan(self._prefix, end=self._end, reverse=True, page_size=self._page_size)
-        else:
-            for keys in self._pages(table.scan(self._prefix, keys_only=True)):
-                yield from filter(None, table.get_many(keys))
+            scan = table.scan(self._prefix, end=self._end, reverse=True, page_size=self._page_size(PAGE_SIZE))
+            return self._scanned(next(scan.pages()))
+        if self._keys is None:
+            self._keys = self._sorted_keys(row.key for row in table.scan(self._prefix, keys_only=True))
+        return self._fetched(table.get_many(self._next_keys()))
 
-    async def aread(self, table: AsyncTable[bytes]) -> AsyncIterator[Entry[bytes]]:
+    async def aread_page(self, table: AsyncTable[bytes]) -> Sequence[Entry[bytes]]:
         if self._is_ordered:
-            async for row in table.scan(self._prefix, end=self._end, reverse=True, page_size=self._page_size):
-                yield row
-        else:
-            for keys in self._pages([row async for row in table.scan(self._prefix, keys_only=True)]):
-                for row in filter(None, await table.get_many(keys)):
-                    yield row
+            scan = table.scan(self._prefix, end=self._end, reverse=True, page_size=self._page_size(PAGE_SIZE))
+            return self._scanned(await anext(scan.pages()))
+        if self._keys is None:
+            self._keys = self._sorted_keys([row.key async for row in table.scan(self._prefix, keys_only=True)])
+        return self._fetched(await table.get_many(self._next_keys()))
 
-    def _pages(self, rows: Iterable[Entry[bytes]]) -> Iterator[list[bytes]]:
+    def advance(self, matches: int) -> None:
+        """Move past the page that was read last, in which so many checkpoints have matched."""
+        if self._keys is None:
+            self._end = self._page[-1].key if self._page else self._end
+        else:
+            del self._keys[-self._page_size(self._keys_per_page) :]
+            largest = max((len(row.value) for row in self._page), default=PAGE_BYTES)
+            self._keys_per_page = max(1, min(PAGE_SIZE, PAGE_BYTES // largest))
+        if self.wanted is not None:
+            self.wanted -= matches
+        self.has_more = self.wanted != 0 and not self._is_last_page
+
+    def _page_size(self, most: int) -> int:
+        return most if self.wanted is None or self._is_filtered else min(most, self.wanted)
+
+    def _next_keys(self) -> list[bytes]:
+        return (self._keys or [])[-self._page_size(self._keys_per_page) :][::-1]
+
+    def _scanned(self, page: Page[bytes]) -> Sequence[Entry[bytes]]:
+        self._page = page.entries
+        self._is_last_page = not page.token
+        return self._page
+
+    def _fetched(self, rows: Sequence[Entry[bytes] | None]) -> Sequence[Entry[bytes]]:
+        self._page = [row for row in rows if row is not None]
+        self._is_last_page = len(rows) == len(self._keys or ())
+        return self._page
+
+    def _sorted_keys(self, keys: Iterable[bytes]) -> list[bytes]:
         wanted = _part(self._id)
         before = _part(self._before)
-        ordered = sorted(((row.key.split(b"/")[-2], row.key) for row in rows), reverse=True)
-        keys = [key for part, key in ordered if wanted in (b"", part) and not b"" < before <= part]
-        return (keys[start : start + self._page_size] for start in range(0, len(keys), self._page_size))
+        ordered = sorted((key.split(b"/")[-2], key) for key in keys)
+        return [key for part, key in ordered if wanted in (b"", part) and not b"" < before <= part]
 
 
 def _part(name: object) -> bytes:
@@ -284,8 +341,16 @@ def _key(kind: str, *parts: object) -> bytes:
     return b"/".join([kind.encode(), b"{%s}" % thread, *rest, b""])
 
 
-def _writes_key(saved: CheckpointTuple) -> bytes:
-    return _key("w", *_place(saved.config))
+def _parent_key(key: bytes) -> bytes:
+    """The key without its last part."""
+    return key[: key.rindex(b"/", 0, -1) + 1]
+
+
+def _write_ranges(prefixes: Iterable[bytes]) -> Iterator[dict[str, Any]]:
+    """The arguments of scans that cover all these prefixes of checkpoints' writes: one scan for each namespace."""
+    for namespace, group in groupby(sorted(prefixes), _parent_key):
+        keys = list(group)
+        yield {"prefix": namespace, "start": keys[0], "end": keys[-1][:-1] + b"0"}  # "0" follows "/"
 
 
 def _id(config: Config | None) -> str:

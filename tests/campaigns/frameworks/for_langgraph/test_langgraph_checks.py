@@ -9,11 +9,13 @@ import sys
 import unittest
 from datetime import timedelta
 from typing import Annotated, TypedDict
+from unittest import mock
 
 import comparison
 import flotta
 import pages
 import recorded_rows
+from flotta.contrib import langgraph as adapter
 from flotta.contrib.langgraph import Saver
 from langgraph.channels.delta import DeltaChannel
 from langgraph.checkpoint.base import empty_checkpoint
@@ -61,6 +63,42 @@ class Checks(unittest.TestCase):
         first, second = (saver.put(config_of("bounds"), empty_checkpoint(), {}, {}) for _ in range(2))
         self.assertEqual([saved.config for saved in saver.list(first, before=second)], [first])
         self.assertEqual([*saver.list(second, before=first), *saver.list(first, before=first)], [])
+
+    def test_history_is_complete_across_pages(self) -> None:
+        stored = []
+        for step in range(14):
+            config = saver.put(config_of("pages", "" if step % 3 else "sub"), empty_checkpoint(), {"odd": step % 2}, {})
+            saver.put_writes(config, [("n", step)], "task")
+            stored.insert(0, saver.get_tuple(config))
+        self.assertEqual([saved.pending_writes for saved in stored], [[("task", "n", 13 - n)] for n in range(14)])
+
+        async def collect(config: dict, options: dict) -> list:
+            return [saved async for saved in saver.alist(config, **options)]
+
+        whole_thread = {"configurable": {"thread_id": "pages"}}
+        in_root = [saved for saved in stored if not saved.config["configurable"]["checkpoint_ns"]]
+        for config, history in ((whole_thread, stored), (config_of("pages"), in_root)):
+            odd = [saved for saved in history if saved.metadata["odd"]]
+            for options, expected in (
+                ({}, history),
+                ({"limit": 7}, history[:7]),
+                ({"before": history[1].config}, history[2:]),
+                ({"filter": {"odd": 1}, "limit": 3}, odd[:3]),
+                ({"filter": {"odd": 2}}, []),
+            ):
+                with mock.patch.object(adapter, "PAGE_SIZE", 2):
+                    self.assertEqual(list(saver.list(config, **options)), expected)
+                    self.assertEqual(asyncio.run(collect(config, options)), expected)
+
+    def test_history_is_read_as_it_is_consumed(self) -> None:
+        for _ in range(8):
+            saver.put(config_of("large"), empty_checkpoint() | {"channel_values": {"n": bytes(600_000)}}, {}, {})
+        for config in ({"configurable": {"thread_id": "large"}}, config_of("large")):
+            with mock.patch.object(saver.serde, "loads_typed", side_effect=saver.serde.loads_typed) as decode:
+                history = saver.list(config)
+                next(history)
+                self.assertLessEqual(decode.call_count, adapter.FIRST_PAGE_SIZE)
+                self.assertEqual(len(list(history)), 7)
 
     def test_thread_names_do_not_collide(self) -> None:
         threads, namespace = ["a", "a}/b", "a/", "", "é" * 2000 + "1", "é" * 2000 + "2"], "deep|" * 500
