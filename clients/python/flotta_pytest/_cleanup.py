@@ -7,10 +7,9 @@ would.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from itertools import groupby
-from typing import NamedTuple
 
 import pytest
 from flotta import Client, Entry, IndexInfo, TableInfo
@@ -19,8 +18,10 @@ from flotta_cluster.tables.namespaces import is_of_namespace
 from flotta_cluster.tables.table_options import OPTIONS
 
 from flotta_pytest._factory import renew_salt
+from flotta_pytest._seed_rows import Write, plan_writes
 
 CreateSchema = Callable[[Client], object]
+_DROPS_AT_ONCE = 8
 _TICK_S = 0.001  # the resolution of a row's times
 
 
@@ -33,20 +34,13 @@ class _KeptTable:
     rows: list[Entry]
 
 
-class _Write(NamedTuple):
-    """A stored row, with its table and the time of its write."""
-
-    time_ms: int
-    table: str
-    row: Entry
-
-
 class Cleaner:
     """Resets the test server between tests. Remembers what the last schema function has created."""
 
     def __init__(self) -> None:
         self._created_by: CreateSchema | None = None
         self._tables: dict[str, _KeptTable] = {}
+        self._writes: list[list[Write]] = []
 
     def reset(self, client: Client, create_schema: CreateSchema | None) -> None:
         if create_schema is not None and create_schema == self._created_by:
@@ -59,15 +53,14 @@ class Cleaner:
         if create_schema is not None:
             _create(client, create_schema)
             self._tables = {info.name: _record(client, info) for info in client.tables()}
+            self._writes = plan_writes((kept.info, kept.rows) for kept in self._tables.values())
             self._created_by = create_schema
 
     def _restore(self, client: Client, tables: list[TableInfo]) -> None:
-        for info in tables:
-            if info.name not in self._tables:
-                client.drop_table(info.name)
-                continue
-            client.table(info.name).delete_range(everything=True, count=False)
-        _replay(client, self._tables)
+        _drop_tables(client, [info.name for info in tables if info.name not in self._tables])
+        for name in self._tables:
+            client.table(name).delete_range(everything=True, count=False)
+        _replay(client, self._writes)
 
 
 def _create(client: Client, create_schema: CreateSchema) -> None:
@@ -77,31 +70,28 @@ def _create(client: Client, create_schema: CreateSchema) -> None:
         create_schema(client)
 
 
-def _replay(client: Client, tables: dict[str, _KeptTable]) -> None:
-    """Keeps the order of the rows by `$created`, and by `$updated`. An index orders rows with equal times by key."""
-    writes = [
-        _Write(time_ms, name, row)
-        for name, kept in tables.items()
-        for row in kept.rows
-        for time_ms in {row.create_time_ms, row.update_time_ms}
-    ]
-    writes.sort(key=lambda write: (write.time_ms, write.row.key))
-    for _, simultaneous in groupby(writes, key=lambda write: write.time_ms):
-        for _, name, row in simultaneous:
-            ttl_ms = row.expire_time_ms - row.update_time_ms if row.expire_time_ms else 0
-            client.table(name).put(row.key, row.value, ttl_ms=as_ttl(ttl_ms), persist=not ttl_ms)
+def _replay(client: Client, writes_by_time: list[list[Write]]) -> None:
+    for simultaneous in writes_by_time:
+        for table, rows, ttl_ms in simultaneous:
+            client.table(table).put_many(rows, ttl_ms=as_ttl(ttl_ms), persist=not ttl_ms, atomic=False)
         time.sleep(_TICK_S)
 
 
 def delete_all_data(client: Client) -> None:
-    for table in client.tables():
-        if table.name != "default":
-            client.drop_table(table.name)
-        elif defaults := {name: option.kind() for name, option in OPTIONS.items() if getattr(table, name)}:
-            client.set_table_options(table.name, **defaults)
+    tables = {table.name: table for table in client.tables()}
+    default = tables.pop("default")
+    _drop_tables(client, tables)
+    if defaults := {name: option.kind() for name, option in OPTIONS.items() if getattr(default, name)}:
+        client.set_table_options(default.name, **defaults)
     for index in _list_indexes(client, "default"):
         client.drop_index(index.name)
     client.delete_range(everything=True, count=False)
+
+
+def _drop_tables(client: Client, names: Iterable[str]) -> None:
+    """A drop mostly waits for the cluster, so several run at once."""
+    with ThreadPoolExecutor(_DROPS_AT_ONCE) as pool:
+        list(pool.map(client.drop_table, names))
 
 
 def _record(client: Client, info: TableInfo) -> _KeptTable:

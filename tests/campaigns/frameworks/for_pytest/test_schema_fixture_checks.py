@@ -20,6 +20,8 @@ def migrate(client):
     for slug in ("welcome", "about", "news", "about"):
         posts.put(slug, {})
         time.sleep(0.001)  # rows with equal times are in key order
+    client.put_many({f"many:{number}": str(number) for number in range(1_000)})
+    client.put_many({"brief:1": "", "brief:2": ""}, ttl_ms=3_600_000)
 
 
 def use_everything(client):
@@ -27,6 +29,9 @@ def use_everything(client):
     posts = client.table("posts")
     assert [entry.key for entry in posts.index("created").scan()] == [b"welcome", b"about", b"news"]
     assert [entry.key for entry in posts.index("updated").scan()] == [b"welcome", b"news", b"about"]
+    assert {row.key: row.value for row in client.scan("many:")} == {b"many:%d" % n: b"%d" % n for n in range(1_000)}
+    assert [row.expire_time_ms - row.update_time_ms for row in client.scan("brief:")] == [3_600_000] * 2
+    assert client.delete("many:7")
     users = client.table("users", dict)
     assert [entry.key for entry in users.index("name").scan()] == [b"root"]
     users.put("ann", {"name": "ann"}, request_id="sign-up")
@@ -45,7 +50,8 @@ def use_everything(client):
 
 def test_first_test_creates_the_schema(flotta_client):
     use_everything(flotta_client)
-    flotta_client.create_table("extra")
+    for name in ("extra", "more"):
+        flotta_client.create_table(name)
 
 
 def test_schema_is_kept(flotta_client):
