@@ -26,6 +26,7 @@ from flotta_native import BlockCounts
 
 from flotta_replica import keys
 from flotta_replica.api import BulkHandler, Engine, FrozenView, LiveView, Recorder, Row, SlicedView, View, WriteFollower
+from flotta_replica.block_summaries import BlockSummaries
 from flotta_replica.codec import wire_of
 from flotta_replica.durable_index import DurableIndex
 from flotta_replica.engine.gaps import FrozenGapView, Gaps, GapView
@@ -80,6 +81,7 @@ class Machine:
         self._kept = dict.fromkeys(registry.kept_rows) if is_lost else _kept(self._view, registry)
         self._header = header
         self.block_counts = BlockCounts()
+        self.block_summaries = BlockSummaries()
         self.version = 0  # grows with each write, restore and removal
         self.rows_written = 0  # puts and deletes since the machine was opened, of index rows too
         self.range_changes = 0  # range deletes and restores, which change an unknown number of rows
@@ -392,6 +394,7 @@ class Machine:
         if cleared:
             self._gaps.cleared(cleared)
             self.range_changes += 1
+        self.block_summaries.wrote(puts, deletes, cleared)
         self.version += 1
         self.rows_written += len(puts) + len(deletes)
         self._gaps.wrote(puts, deletes)
@@ -474,6 +477,7 @@ class Machine:
         self._header = header
         self._durable = DurableIndex(self._engine.writes(self._space), header.index)
         self.version += 1
+        self.block_summaries.clear()
         drop(self._engine, self.name, old)
         self._failpoints.reach("machine.restore_dropped")
         if self._recorder is not None:
@@ -493,6 +497,7 @@ class Machine:
         self._view = RemovedView()
         self.version += 1
         self.block_counts.replaced()
+        self.block_summaries.clear()
         self._durable.release()
         drop(self._engine, self.name, generations(self._engine, self.name))
 

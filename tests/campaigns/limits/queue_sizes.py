@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import time
 from datetime import timedelta
 from pathlib import Path
+from statistics import median
 
 from flotta import InvalidArgumentError, PayloadTooLargeError, Schedule
 from flotta_cluster.queue_rows import BODY_BYTES_MAX
@@ -18,6 +20,9 @@ from tests.harness.queues.frozen_consumers import QUEUE, TIMEOUT_MS, consumer_pr
 SMALL_MEMORY_MIB = 80
 CONSUMERS = 60
 PRODUCERS = 4
+BATCH_JOBS = 1_000
+TIMED_CALLS = 9
+DAY_MS = 86_400_000
 
 
 async def drain(queue, **options):
@@ -210,6 +215,51 @@ async def job_error(target, size):
         await consumer.bury(await consumer.take(), error="e" * (size + 1))
     assert [job.error for job in await queue.dead()] == ["e" * size]
     return "as stated"
+
+
+async def median_ms(call):
+    times_ms = []
+    for _ in range(TIMED_CALLS):
+        began_s = time.monotonic()
+        await call()
+        times_ms.append((time.monotonic() - began_s) * 1000)
+    return median(times_ms)
+
+
+async def time_stats_and_takes(queue, consumer, **expected):
+    """Adds as many jobs as it takes, so the expected counts stay."""
+
+    async def count():
+        stats = await queue.stats()
+        assert {state: getattr(stats, state) for state in expected} == expected and not stats.partial, stats
+
+    async def take():
+        await queue.put("job")
+        await (await consumer.take()).ack()
+
+    began_s = time.monotonic()
+    await queue.stats()
+    first_ms = (time.monotonic() - began_s) * 1000
+    stats_ms = await median_ms(count)
+    return f"stats {stats_ms:.0f} ms (the first {first_ms:.0f}), put, take and ack {await median_ms(take):.0f} ms"
+
+
+@check("jobs in a queue", Layout())
+async def queue_length(target, count):
+    queue = target.client.queue("long")
+    batches = range(count // BATCH_JOBS)
+    results = {}
+    async with queue.consume() as consumer:
+        await for_each(lambda _: queue.put_many(["job"] * BATCH_JOBS), batches, PRODUCERS)
+        results["ready"] = await time_stats_and_takes(queue, consumer, ready=count, delayed=0)
+        for _ in batches:
+            assert await consumer.ack(await consumer.take(BATCH_JOBS)) == []
+        results["finished"] = await time_stats_and_takes(queue, consumer, ready=0, delayed=0)
+        for number in batches:
+            await queue.put_many(["job"] * BATCH_JOBS, delay_ms=DAY_MS + number)
+            assert await consumer.take(BATCH_JOBS, timeout_ms=0) == []  # which sorts the new jobs by due time
+        results["delayed"] = await time_stats_and_takes(queue, consumer, ready=0, delayed=count)
+    return "; ".join(f"all {state}: {times}" for state, times in results.items())
 
 
 def peak_bytes(pid):

@@ -21,7 +21,7 @@ from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.flotta.txn_pb2 import CommitRequest
 from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import Status
-from flotta_storage.queues import job_counts, led_queues, monitor, queue_progress, stats_requests
+from flotta_storage.queues import job_counts, led_queues, marker_blocks, monitor, queue_progress, stats_requests
 from flotta_storage.replicas.replica_table import Replica
 
 from tests.simulation.calm_cluster import small_cluster
@@ -99,6 +99,7 @@ def test_partial_count_finds_the_oldest_job_of_a_low_priority(calm, monkeypatch)
         (mail,) = list_queues(calm, count_max=count_max)
         assert (mail.ready, mail.partial) == expected and mail.oldest_ready_ms >= 1_000
     monkeypatch.setattr(stats_requests, "STEP_ROWS", 2)
+    monkeypatch.setattr(marker_blocks, "STEP_BLOCKS", 1)
     monkeypatch.setattr(stats_requests._PageCount, "_is_late", lambda _: True)
     (late,) = list_queues(calm)
     assert (late.ready, late.partial) == (4, True)
@@ -237,6 +238,7 @@ def busy_node(monkeypatch):
 
     monkeypatch.setattr(job_counts, "STEP_ROWS", 2)
     monkeypatch.setattr(stats_requests, "STEP_ROWS", 2)
+    monkeypatch.setattr(marker_blocks, "STEP_BLOCKS", 1)
     monkeypatch.setattr(stats_requests, "STEPS_PER_PASS_MAX", 1)
     monkeypatch.setattr(stats_requests.QueueStatsRequests, "_schedule", schedule)
 

@@ -1,7 +1,8 @@
 """Finds a shard's queues and counts their jobs, in short steps. Pure.
 
 `flotta_cluster.queues.job_states` defines the states. Bodies are never scanned, but finding a queue reads its first
-row.
+row. Of a long queue's ready, waiting and dead markers, only those near a change are read (`marker_blocks.py`). Held and
+blocked ones are all read, because their states depend on other rows.
 
 Invariant: the counts of a queue are those of one moment, however long counting takes. So each job counts once, and a
 count ends even if producers are faster than it.
@@ -9,6 +10,7 @@ count ends even if producers are faster than it.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing
 from typing import Final, NamedTuple
@@ -23,6 +25,7 @@ from flotta_replica.api import Row, View
 
 from flotta_storage.core.keys import DATA_PREFIX, data_bounds, data_key
 from flotta_storage.core.rows import header_of, value_of
+from flotta_storage.queues.marker_blocks import MarkerBlocks, Tally
 from flotta_storage.queues.stored_limits import read_limits
 from flotta_storage.replicas.replica_table import Replica
 
@@ -39,8 +42,9 @@ class _Range(NamedTuple):
 
     start: bytes
     end: bytes
-    add: Callable[[list[Row]], None]
+    add: Callable[[list[Row]], Tally | None]  # returns what it has added, if that depends on no other rows
     fields: tuple[str, ...]  # of `QueueCounts`, to which its rows may add
+    is_sampled: bool = False  # for `retrying`
 
 
 class QueueCount:
@@ -76,6 +80,7 @@ class QueueCount:
             def freeze(end: bytes) -> View:
                 return stack.enter_context(closing(self._machine.freeze_below(data_key(end))))
 
+            blocks = MarkerBlocks(self._machine, self._now_ms, STEP_ROWS)
             ranges = self._ranges(leases=freeze(after_prefix(self._keys.lease())))
             if read_rows(self._machine.view(), self._keys.blocked(), after_prefix(self._keys.blocked()), 1):
                 self._held_ids = set()
@@ -83,7 +88,7 @@ class QueueCount:
             # Each range has its own view, so that a scan does not pass the tombstones that follow its range.
             views = [freeze(markers.end) for markers in ranges]
             for markers, view in zip(ranges, views, strict=True):
-                stopped_at = yield from self._scan(view, markers)
+                stopped_at = yield from self._scan(view, markers, blocks)
                 if stopped_at is None:
                     continue
                 self.counts.partial = True
@@ -96,6 +101,7 @@ class QueueCount:
         keys = self._keys
         first_timed = keys.waiting(due_ms=1)
         first_later = keys.waiting(due_ms=self._now_ms + 1)
+        unsorted_fields = ("ready", "delayed", "oldest_ready_ms")
 
         def add_held(rows: list[Row]) -> None:
             self._add_held(rows, leases)
@@ -104,9 +110,9 @@ class QueueCount:
             _Range(keys.lease(), after_prefix(keys.lease()), self._add_leases, ("consumers",)),
             _Range(keys.held(), after_prefix(keys.held()), add_held, ("running", "ready", "dead")),
             _Range(keys.ready(), after_prefix(keys.ready()), self._add_ready, ("ready",)),
-            _Range(first_timed, first_later, self._add_waiting, ("ready",)),
-            _Range(keys.waiting(), first_timed, self._add_waiting, ("ready", "delayed", "oldest_ready_ms")),
-            _Range(first_later, after_prefix(keys.waiting()), self._add_delayed, ("delayed",)),
+            _Range(first_timed, first_later, self._add_waiting, ("ready",), is_sampled=True),
+            _Range(keys.waiting(), first_timed, self._add_waiting, unsorted_fields, is_sampled=True),
+            _Range(first_later, after_prefix(keys.waiting()), self._add_delayed, ("delayed",), is_sampled=True),
             _Range(keys.dead(), after_prefix(keys.dead()), self._add_dead, ("dead",)),
             _Range(keys.schedule(), after_prefix(keys.schedule()), self._add_schedules, ("schedules",)),
         ]
@@ -120,21 +126,36 @@ class QueueCount:
         blocked = self._keys.blocked()
         return _Range(blocked, after_prefix(blocked), add, ("blocked", "ready", "delayed", "oldest_ready_ms"))
 
-    def _scan(self, view: View, markers: _Range) -> Generator[None, None, bytes | None]:
+    def _scan(self, view: View, markers: _Range, blocks: MarkerBlocks) -> Generator[None, None, bytes | None]:
         """Returns the first key that was not counted, if there is one."""
         counted = 0
         start = markers.start
-        while rows := read_rows(view, start, markers.end, STEP_ROWS):
-            if counted >= self.rows_max:
-                return rows[0][0]
-            del rows[self.rows_max - counted :]
-            markers.add(rows)
+        while start < markers.end:
             is_long = counted > 0  # a short queue takes one step
-            counted += len(rows)
-            start = rows[-1][0] + b"\0"
+            needs_sample = markers.is_sampled and self._sampled < SAMPLED_MARKERS
+            if not needs_sample and (known := blocks.known_run(start, markers.end, self.rows_max - counted)):
+                known_tally, end = known
+                counted += self._add_tally(known_tally).jobs
+            else:
+                end = blocks.end_of_read(start, markers.end)
+                rows = read_rows(view, start, end, STEP_ROWS)
+                if rows and counted >= self.rows_max:
+                    return rows[0][0]
+                del rows[self.rows_max - counted :]
+                end = rows[-1][0] + b"\0" if rows else end
+                tally = markers.add(rows) if rows else Tally()
+                counted += len(rows)
+                if tally is not None and counted >= STEP_ROWS and (blocks.is_live or self._are_live(rows, start, end)):
+                    blocks.remember(start, end, tally, markers.start)
+                is_long = is_long and (bool(rows) or end < markers.end)
+            start = end
             if is_long:
                 yield
         return None
+
+    def _are_live(self, rows: list[Row], start: bytes, end: bytes) -> bool:
+        """Whether the range still has exactly these rows."""
+        return read_rows(self._machine.view(), start, end, len(rows) + 1) == rows
 
     def _find_oldest_ready(self, view: View, start: bytes) -> Iterator[None]:
         """The oldest ready job may have a lower priority than all that were counted."""
@@ -199,22 +220,44 @@ class QueueCount:
         places = keys.ready(job_id), keys.waiting(job_id), keys.pointer(job_id)
         return any(view.multi_get([data_key(key) for key in places]))
 
-    def _add_waiting(self, rows: list[Row]) -> None:
+    def _add_waiting(self, rows: list[Row]) -> Tally:
         self._sample_retries(rows)
+        ready_times_ms: list[int] = []
+        due_times_ms: list[int] = []
         for key, row in rows:
             marker = value_of(row)
             written_ms = header_of(row).update_ms
             due_ms = job_due_ms(self._keys, key, marker, written_ms)
-            self._add_job(job_state(RowKind.WAITING, marker, is_due=due_ms <= self._now_ms), due_ms or written_ms)
+            if job_state(RowKind.WAITING, marker, is_due=due_ms <= self._now_ms) == "ready":
+                ready_times_ms.append(due_ms or written_ms)
+            else:
+                due_times_ms.append(due_ms)
+        tally = Tally(
+            ready=len(ready_times_ms),
+            delayed=len(due_times_ms),
+            ready_since_ms=min(ready_times_ms, default=math.inf),
+            from_ms=self._now_ms,
+            until_ms=min(due_times_ms, default=math.inf),
+        )
+        return self._add_tally(tally)
+
+    def _add_tally(self, tally: Tally) -> Tally:
+        self.counts.ready += tally.ready
+        self.counts.delayed += tally.delayed
+        self.counts.dead += tally.dead
+        if tally.ready:
+            self._note_ready_since(int(tally.ready_since_ms))
+        return tally
 
     def _add_job(self, state: JobState, since_ms: int) -> None:
         setattr(self.counts, state, getattr(self.counts, state) + 1)
         if state == "ready":
             self._note_ready_since(since_ms)
 
-    def _add_delayed(self, rows: list[Row]) -> None:
-        self.counts.delayed += len(rows)
+    def _add_delayed(self, rows: list[Row]) -> Tally:
+        """The markers are sorted by due time. The tally of a malformed first one is never used again."""
         self._sample_retries(rows)
+        return self._add_tally(Tally(delayed=len(rows), until_ms=self._keys.due_ms_of(rows[0][0]) or 0))
 
     def _sample_retries(self, rows: list[Row]) -> None:
         for _, row in rows[: SAMPLED_MARKERS - self._sampled]:
@@ -223,15 +266,15 @@ class QueueCount:
             if marker is not None and marker.attempts and marker.error:
                 self.retrying += 1
 
-    def _add_dead(self, rows: list[Row]) -> None:
-        self.counts.dead += len(rows)
+    def _add_dead(self, rows: list[Row]) -> Tally:
+        return self._add_tally(Tally(dead=len(rows)))
 
     def _add_schedules(self, rows: list[Row]) -> None:
         self.counts.schedules += len(rows)
 
-    def _add_ready(self, rows: list[Row]) -> None:
-        self.counts.ready += len(rows)
-        self._note_ready_since(min([header_of(row).update_ms for _, row in rows]))
+    def _add_ready(self, rows: list[Row]) -> Tally:
+        since_ms = min([header_of(row).update_ms for _, row in rows])
+        return self._add_tally(Tally(ready=len(rows), ready_since_ms=since_ms))
 
     def _note_ready_since(self, time_ms: int) -> None:
         self.counts.oldest_ready_ms = max(self.counts.oldest_ready_ms, self._now_ms - time_ms)

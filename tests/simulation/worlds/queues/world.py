@@ -25,7 +25,7 @@ from flotta_sim.checkers import LivenessViolation
 from flotta_sim.clock import US_PER_S, stream
 from flotta_sim.muted_logs import muted_logs
 from flotta_sim.rpc import sim_dial
-from flotta_storage.queues import delay_backlog, take_plan
+from flotta_storage.queues import delay_backlog, job_counts, take_plan
 
 from tests.harness.sim.result import RunResult
 from tests.simulation.worlds.cluster.convergence import gateways_unsettled, shards_unsettled
@@ -245,6 +245,7 @@ def run_queues(seed: int, echo: Callable[[str], None] | None = None, world: type
         patch.object(logging.getLogger("flotta"), "disabled", True),
         patch.object(take_plan, "UPKEEP_MOVES_MAX", 3),
         patch.multiple(delay_backlog, SURVEY_ROWS=8, LISTED_MAX=4),
+        patch.object(job_counts, "STEP_ROWS", 2),
         slow_pruning(),
     ):
         cluster = ClusterWorld(world.profile_of(seed), echo)

@@ -267,8 +267,9 @@ class AsyncQueue(Generic[V]):
 
     @observed("queue.stats", on_queue)
     async def stats(self, *, timeout_ms: Duration | None = None) -> QueueStats:
-        """Count the jobs and consumers as of one moment. The cost grows with their number. Shortly before the timeout,
-        it returns lower bounds and sets `partial`."""
+        """Count the jobs and consumers as of one moment. The first count reads every job; later ones skip the
+        ready, delayed and dead jobs that have not changed. Shortly before the timeout, it returns lower bounds and sets
+        `partial`."""
         return next(iter(await read_queue_stats(self._calls, self.name, timeout_ms)), QueueStats(self.name))
 
     @observed("queue.get", on_queue, rows=one_row)
