@@ -9,9 +9,10 @@ An *entry* is an empty row whose key is the index's prefix and a position (`nati
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Sequence
-from functools import lru_cache
-from typing import Any, Final, NamedTuple
+import re
+from collections.abc import Callable, Iterable, Sequence
+from functools import cache, lru_cache
+from typing import Any, Final, NamedTuple, cast
 
 from flotta_cluster.indexes.definitions import FIRST_EXTRACTION, SECOND_EXTRACTION, is_strict
 from flotta_native import IndexEncoder
@@ -106,13 +107,21 @@ class IndexSpec(NamedTuple):
         return encoder_of(self).entries(rows)
 
     def key_of(self, entry: bytes) -> bytes:
-        if entry.startswith(INVALID, POSITION_AT):
-            return entry[POSITION_AT + len(INVALID) :]
-        return entry[POSITION_AT:].split(b"#", len(self.fields))[-1]
+        return entry[len(self.value_of(entry)) :]
 
     def value_of(self, entry: bytes) -> bytes:
         """The entry without its key: the prefix of all entries with the same field values."""
-        return entry[: len(entry) - len(self.key_of(entry))]
+        return _value_matcher(len(self.fields))(entry)[0]
+
+    def values_of(self, entries: Iterable[bytes]) -> list[bytes]:
+        return [match[0] for match in map(_value_matcher(len(self.fields)), entries)]
+
+
+@cache
+def _value_matcher(field_count: int) -> Callable[[bytes], re.Match[bytes]]:
+    """Matches the index's prefix, and then either `INVALID` or the parts of the fields. So it matches any bytes."""
+    pattern = rb".{0,%d}(?:%b|(?:[^#]*#){0,%d})" % (POSITION_AT, re.escape(INVALID), field_count)
+    return cast("Callable[[bytes], re.Match[bytes]]", re.compile(pattern, re.DOTALL).match)
 
 
 @lru_cache(maxsize=4096)

@@ -177,9 +177,9 @@ def _find_duplicate(view: View, state: ShardState, index: ShardIndex, rows_max: 
     holder = index.holder
     compared = 0
     low, high = spec.bounds
-    entries, ended = read_page(view, index.cursor or low + FIRST_VALID, high, rows_max)
-    for entry, _ in entries:
-        value = spec.value_of(entry)
+    rows, ended = read_page(view, index.cursor or low + FIRST_VALID, high, rows_max)
+    entries = [entry for entry, _ in rows]
+    for entry, value in zip(entries, spec.values_of(entries), strict=True):
         if not holder.startswith(value) or is_exempt(value):
             holder = entry
             continue
@@ -194,7 +194,7 @@ def _find_duplicate(view: View, state: ShardState, index: ShardIndex, rows_max: 
             return _with_violation(index, pair, value_end(value))
         holder = holder if first else entry
     if not ended:
-        return index._replace(cursor=entries[-1][0] + b"\x00", holder=holder)
+        return index._replace(cursor=entries[-1] + b"\x00", holder=holder)
     return _verified(index)
 
 
