@@ -10,7 +10,7 @@ from __future__ import annotations
 from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.tables.namespaces import is_of_namespace
 from flotta_cluster.text_format import count
-from flotta_runtime.saved_rows import SavedRow
+from flotta_runtime.saved_rows import RowBlock, SavedRow
 
 from flotta_backup.format.manifest import Manifest
 from flotta_backup.restore_plan import Target
@@ -29,9 +29,12 @@ class ExpiredRows:
         self.total = 0
         self.recoverable = 0
 
-    def extend(self, target: Target, rows: list[SavedRow], now_ms: int) -> list[SavedRow]:
+    def extend(self, target: Target, rows: RowBlock, now_ms: int) -> RowBlock:
         """Returns the rows to load, and counts those that have expired all the same."""
-        return [self._extend_row(target, row, now_ms) if row.expire_ms else row for row in rows]
+        first_expiry_ms = min(filter(None, rows.column("expire_ms")), default=None)
+        if first_expiry_ms is None or (first_expiry_ms > now_ms and not self._extension_ms):
+            return rows
+        return RowBlock.of(self._extend_row(target, row, now_ms) if row.expire_ms else row for row in rows)
 
     def _extend_row(self, target: Target, row: SavedRow, now_ms: int) -> SavedRow:
         is_internal = is_of_namespace(target.name) or (target.has_tags and row.key.startswith(QUEUE_PREFIX))

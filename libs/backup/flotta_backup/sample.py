@@ -115,7 +115,7 @@ class _FirstRows:
     """The first rows of a file, at least one. Unless it `is_cut`, the file is read to its end, so its checksum is
     compared."""
 
-    def __init__(self, pieces: Iterator[list[SavedRow]], rows_max: int, bytes_max: int) -> None:
+    def __init__(self, pieces: Iterator[Iterable[SavedRow]], rows_max: int, bytes_max: int) -> None:
         self._pieces = pieces
         self._rows_max = rows_max
         self._bytes_max = bytes_max

@@ -4,7 +4,7 @@ not belong there. Does blocking I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Sized
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -61,7 +61,7 @@ class StoredBackup:
         return f"{manifest.what} of cluster {manifest.cluster_id}, as of map version {manifest.map_version}"
 
 
-def _read(pieces: Iterator[Sequence[object]], name: str, rows_told: int | None, file_bytes: int) -> FileFound:
+def _read(pieces: Iterator[Sized], name: str, rows_told: int | None, file_bytes: int) -> FileFound:
     rows = 0
     try:
         for some in pieces:

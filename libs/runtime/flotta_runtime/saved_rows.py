@@ -10,13 +10,19 @@ reader waits for its row.
 from __future__ import annotations
 
 import struct
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Iterator
+from functools import cached_property
+from itertools import pairwise
+from operator import itemgetter
+from typing import Final, Literal, NamedTuple
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, MESSAGE_BYTES_MAX
 
 _HEAD: Final = struct.Struct(">HIQQQQ")
-_SIZES: Final = struct.Struct(">HI")
 HEAD_BYTES: Final = _HEAD.size
+
+NumberField = Literal["version", "create_ms", "update_ms", "expire_ms"]
+_Head = tuple[int, ...]  # like a `SavedRow`, with the sizes of the key and the value in their places
 
 
 class SavedRow(NamedTuple):
@@ -35,9 +41,63 @@ class SavedRow(NamedTuple):
         return HEAD_BYTES + len(self.key) + len(self.value)
 
 
-def encode_row(row: SavedRow) -> bytes:
+def encode_row(row: tuple[bytes, bytes, int, int, int, int]) -> bytes:
+    """Encode a `SavedRow`, or a plain tuple of its fields."""
     key, value, version, create_ms, update_ms, expire_ms = row
     return b"".join((_HEAD.pack(len(key), len(value), version, create_ms, update_ms, expire_ms), key, value))
+
+
+class RowBlock:
+    """Some complete, valid rows in their encoded form. Most users need only a field or two of each row, so a field is
+    decoded on demand, for all rows at once."""
+
+    def __init__(self, encoded: bytes | bytearray) -> None:
+        """Take the complete rows with which `encoded` begins. Raises ValueError for invalid bytes."""
+        heads: list[_Head] = []
+        bounds = [0]
+        at = 0
+        last_head_at = len(encoded) - HEAD_BYTES
+        unpack = _HEAD.unpack_from
+        while at <= last_head_at:
+            head = unpack(encoded, at)
+            at += HEAD_BYTES + head[0] + head[1]
+            heads.append(head)
+            bounds.append(at)
+        _check(heads)
+        if at > len(encoded):
+            del heads[-1], bounds[-1]
+        self._heads = heads
+        self._bounds = bounds
+        self.encoded = bytes(encoded[: bounds[-1]])
+
+    @classmethod
+    def of(cls, rows: Iterable[SavedRow]) -> RowBlock:
+        return cls(b"".join(map(encode_row, rows)))
+
+    def __len__(self) -> int:
+        return len(self._heads)
+
+    def __iter__(self) -> Iterator[SavedRow]:
+        for key, value, head in zip(self.keys, self.values(), self._heads, strict=True):
+            yield SavedRow(key, value, *head[2:])
+
+    @cached_property
+    def keys(self) -> list[bytes]:
+        encoded = self.encoded
+        starts = zip(self._bounds, self._heads, strict=False)
+        return [encoded[at + HEAD_BYTES : at + HEAD_BYTES + head[0]] for at, head in starts]
+
+    def values(self) -> list[bytes]:
+        encoded = self.encoded
+        return [encoded[end - head[1] : end] for end, head in zip(self._bounds[1:], self._heads, strict=True)]
+
+    def column(self, field: NumberField) -> list[int]:
+        """One field of each row."""
+        return list(map(itemgetter(SavedRow._fields.index(field)), self._heads))
+
+    def encoded_rows(self) -> list[bytes]:
+        encoded = self.encoded
+        return [encoded[start:end] for start, end in pairwise(self._bounds)]
 
 
 class RowReader:
@@ -46,24 +106,11 @@ class RowReader:
     def __init__(self) -> None:
         self._rest = bytearray()
 
-    def feed(self, piece: bytes | memoryview) -> list[SavedRow]:
+    def feed(self, piece: bytes | memoryview) -> RowBlock:
         """The rows that this piece completes. Raises ValueError for invalid bytes."""
-        rest = self._rest
-        rest += piece
-        rows: list[SavedRow] = []
-        at = 0
-        end = len(rest)
-        while end - at >= HEAD_BYTES:
-            head = _HEAD.unpack_from(rest, at)
-            _check(head)
-            key_at = at + HEAD_BYTES
-            value_at = key_at + head[0]
-            after = value_at + head[1]
-            if after > end:
-                break
-            rows.append(SavedRow(bytes(rest[key_at:value_at]), bytes(rest[value_at:after]), *head[2:]))
-            at = after
-        del rest[:at]
+        self._rest += piece
+        rows = RowBlock(self._rest)
+        del self._rest[: len(rows.encoded)]
         return rows
 
     def finish(self) -> None:
@@ -72,39 +119,18 @@ class RowReader:
             raise ValueError(f"the last row is cut off: {len(self._rest)} bytes of it are there")
 
 
-def split_rows(encoded: bytes) -> tuple[list[bytes], list[bytes], int]:
-    """The keys of the rows, the encoded rows, and the end of the last complete row. ValueError for invalid bytes."""
-    keys: list[bytes] = []
-    rows: list[bytes] = []
-    at = 0
-    end = len(encoded)
-    sizes_at = _SIZES.unpack_from
-    while end - at >= HEAD_BYTES:
-        key_bytes, value_bytes = sizes_at(encoded, at)
-        if not 0 < key_bytes <= KEY_BYTES_MAX or value_bytes > MESSAGE_BYTES_MAX:
-            _check(_HEAD.unpack_from(encoded, at))
-        value_at = at + HEAD_BYTES + key_bytes
-        after = value_at + value_bytes
-        if after > end:
-            break
-        keys.append(encoded[at + HEAD_BYTES : value_at])
-        rows.append(encoded[at:after])
-        at = after
-    return keys, rows, at
-
-
-def read_rows(encoded: bytes) -> list[SavedRow]:
+def read_rows(encoded: bytes) -> RowBlock:
     reader = RowReader()
     rows = reader.feed(encoded)
     reader.finish()
     return rows
 
 
-def _check(head: tuple[int, ...]) -> None:
-    key_bytes, value_bytes, version, create_ms, update_ms, _ = head
-    if not 0 < key_bytes <= KEY_BYTES_MAX:
-        raise ValueError(f"a row's key has {key_bytes} bytes, which is not between 1 and {KEY_BYTES_MAX}")
-    if value_bytes > MESSAGE_BYTES_MAX:
-        raise ValueError(f"a row's value has {value_bytes} bytes, the limit is {MESSAGE_BYTES_MAX}")
-    if not version or create_ms > update_ms:
-        raise ValueError(f"a row has version {version}, was made at {create_ms} and changed at {update_ms}")
+def _check(heads: list[_Head]) -> None:
+    for key_bytes, value_bytes, version, create_ms, update_ms, _ in heads:
+        if not 0 < key_bytes <= KEY_BYTES_MAX:
+            raise ValueError(f"a row's key has {key_bytes} bytes, which is not between 1 and {KEY_BYTES_MAX}")
+        if value_bytes > MESSAGE_BYTES_MAX:
+            raise ValueError(f"a row's value has {value_bytes} bytes, the limit is {MESSAGE_BYTES_MAX}")
+        if not version or create_ms > update_ms:
+            raise ValueError(f"a row has version {version}, was made at {create_ms} and changed at {update_ms}")

@@ -43,7 +43,7 @@ async def dump(cluster: Cluster, node_id: str, shard_id: str = "shard-0") -> tup
     parts = [part async for part in stub.Dump(pb.DumpRequest(shard_id=shard_id), metadata=METADATA, timeout=30)]
     assert [parts[0].WhichOneof("part"), parts[-1].WhichOneof("part")] == ["head", "end"]
     assert max((len(part.rows) for part in parts), default=0) <= 256 << 10
-    rows = read_rows(b"".join(part.rows for part in parts[1:-1]))
+    rows = list(read_rows(b"".join(part.rows for part in parts[1:-1])))
     assert (parts[-1].end.rows, parts[-1].end.row_bytes) == (len(rows), sum(row.size for row in rows))
     return parts[0].head, rows
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flotta_admin.backups.restoring.restore import BATCH_BYTES, BATCH_ROWS, HELD_BYTES_MAX, Batches
 from flotta_cluster.hashing import shard_index
-from flotta_runtime.saved_rows import SavedRow, read_rows
+from flotta_runtime.saved_rows import RowBlock, SavedRow, read_rows
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -22,7 +22,7 @@ def test_every_row_goes_to_its_shard_once_in_bounded_batches(sizes: list[int], s
     batches = Batches("t10001", shards)
     sent: list[tuple[int, bytes]] = []
     for start in range(0, len(rows), at_once):
-        sent += batches.add(rows[start : start + at_once])
+        sent += batches.add(RowBlock.of(rows[start : start + at_once]))
     sent += batches.rest()
     assert batches.rest() == []
     results = []
@@ -38,7 +38,7 @@ def test_every_row_goes_to_its_shard_once_in_bounded_batches(sizes: list[int], s
 
 def test_a_row_larger_than_a_batch_is_sent_alone() -> None:
     batches = Batches("default", 1)
-    sent = batches.add([row(1, 10), row(2, BATCH_BYTES + 1), row(3, 10)]) + batches.rest()
+    sent = batches.add(RowBlock.of([row(1, 10), row(2, BATCH_BYTES + 1), row(3, 10)])) + batches.rest()
     assert [len(read_rows(encoded)) for _, encoded in sent] == [1, 1, 1]
 
 
@@ -47,6 +47,6 @@ def test_the_batches_of_many_shards_are_bounded_together() -> None:
     for number in range(3_000):
         new_row = row(number, 40_000)
         held += new_row.size
-        for _, encoded in batches.add([new_row]):
+        for _, encoded in batches.add(RowBlock.of([new_row])):
             held -= len(encoded)
         assert held <= HELD_BYTES_MAX

@@ -1,8 +1,10 @@
 from __future__ import annotations
 
+from typing import get_args
+
 import pytest
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
-from flotta_runtime.saved_rows import HEAD_BYTES, RowReader, SavedRow, encode_row, read_rows
+from flotta_runtime.saved_rows import HEAD_BYTES, NumberField, RowReader, SavedRow, encode_row, read_rows
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -28,7 +30,11 @@ def test_rows_round_trip_with_any_chunking(made: list[SavedRow], piece_bytes: in
         results += reader.feed(encoded[at : at + piece_bytes])
     reader.finish()
     assert results == made
-    assert read_rows(encoded) == made
+    block = read_rows(encoded)
+    assert list(block) == made
+    assert block.encoded_rows() == list(map(encode_row, made))
+    for field in get_args(NumberField):
+        assert block.column(field) == [getattr(row, field) for row in made]
 
 
 def test_truncated_row_is_refused_at_the_end() -> None:

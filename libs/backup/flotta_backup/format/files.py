@@ -19,7 +19,7 @@ from flotta_cluster.error_info import NO_INFO, ErrorInfo, ErrorReason
 from flotta_cluster.errors import NotFound, PreconditionFailed
 from flotta_cluster.hashing import hashed_parts, table_of
 from flotta_native import key_hashes
-from flotta_runtime.saved_rows import RowReader, SavedRow
+from flotta_runtime.saved_rows import RowBlock, RowReader
 from flotta_runtime.system import sync_directory, sync_file
 
 from flotta_backup.format import armada_manifest
@@ -191,7 +191,7 @@ def compressed_bytes(directory: Path, shards: Iterable[ShardFile]) -> int:
     return total
 
 
-def read_rows(directory: Path, shard: ShardFile, piece_bytes: int = READ_BYTES) -> Generator[list[SavedRow]]:
+def read_rows(directory: Path, shard: ShardFile, piece_bytes: int = READ_BYTES) -> Generator[RowBlock]:
     """The rows of a shard, some at a time. Trust them only after the end, since BackupCorrupt may come as late as
     that."""
     path = directory / shard.file
@@ -221,9 +221,12 @@ def read_rows(directory: Path, shard: ShardFile, piece_bytes: int = READ_BYTES) 
         raise FileCorrupt(f"the backup in {directory} is corrupt: {shard.file}", str(reason)) from error
 
 
-def _check(shard: ShardFile, rows: list[SavedRow]) -> None:
-    hashes = key_hashes(hashed_parts(table_of(shard.shard_id), [row.key for row in rows]))
-    if any(hashed % shard.shard_count != shard.shard_index for hashed in hashes):
+def _check(shard: ShardFile, rows: RowBlock) -> None:
+    if not rows:
+        return
+    hashes = key_hashes(hashed_parts(table_of(shard.shard_id), rows.keys))
+    shard_count = shard.shard_count
+    if {hashed % shard_count for hashed in hashes} != {shard.shard_index}:
         raise ValueError("it contains a key of another shard")
-    if any(row.version > shard.revision or row.update_ms > shard.group_time_ms for row in rows):
+    if max(rows.column("version")) > shard.revision or max(rows.column("update_ms")) > shard.group_time_ms:
         raise ValueError("it contains a row that is newer than its shard")

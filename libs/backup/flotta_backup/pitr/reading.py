@@ -18,7 +18,7 @@ from typing import Final
 from flotta_cluster.errors import PreconditionFailed, Unavailable
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta.archive_pb2 import Block, Summary
-from flotta_runtime.saved_rows import split_rows
+from flotta_runtime.saved_rows import RowBlock
 
 from flotta_backup.format import frames
 from flotta_backup.format.catalog import tables_in
@@ -275,13 +275,13 @@ def full_rows(store: Store, folder: str, shard: ShardFile) -> Iterator[tuple[lis
                 if not rest.startswith(FIRST_LINE):
                     raise ValueError("it does not begin like a file of rows")
                 begun, rest = True, rest[len(FIRST_LINE) :]
-            keys, rows, end = split_rows(rest)
-            rest = rest[end:]
-            if keys:
+            rows = RowBlock(rest)
+            rest = rest[len(rows.encoded) :]
+            if keys := rows.keys:
                 if keys[0] <= last:
                     raise ValueError("its keys are not in order")
                 last, count = keys[-1], count + len(keys)
-                yield keys, rows
+                yield keys, rows.encoded_rows()
         if rest or not begun or hashed.hexdigest() != shard.sha256 or count != shard.rows:
             raise ValueError("it does not match its checksum")
     except StoreFailed:

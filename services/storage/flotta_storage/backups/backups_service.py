@@ -99,7 +99,7 @@ class BackupsService(BackupsServicer):
             raise InvalidArgument(f"rows: {error}") from error
         if not rows:
             raise InvalidArgument("rows: at least one row is needed")
-        newest_ms = max(row.update_ms for row in rows)
+        newest_ms = max(rows.column("update_ms"))
         if newest_ms > request.group_time_ms:
             raise InvalidArgument(f"group_time_ms: it is {request.group_time_ms}, but a row was changed at {newest_ms}")
         if obstacle := self._hints.lack_of_space("the restore", request.shard_id):

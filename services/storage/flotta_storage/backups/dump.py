@@ -8,7 +8,8 @@ its group time, no records of request ids, and no foreign keys.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 from dataclasses import replace
 from typing import Final
 
@@ -17,7 +18,8 @@ from flotta_cluster.errors import Unavailable
 from flotta_consensus.api import StateCorrupt
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_replica.api import FrozenView
-from flotta_runtime.saved_rows import SavedRow, encode_row
+from flotta_replica.merged_keys import KeyRanges
+from flotta_runtime.saved_rows import encode_row
 
 from flotta_storage.core import keys
 from flotta_storage.core.named_terms import lacks_point, term_id_at
@@ -42,8 +44,9 @@ async def dump(replica: Replica, witness: pb.TermPoint) -> AsyncIterator[pb.Dump
     try:
         yield pb.DumpPart(head=head)
         end = pb.DumpEnd()
-        async for piece in _pieces(view, head.group_time_ms, mixed, end):
-            yield pb.DumpPart(rows=piece)
+        async with aclosing(_pieces(view, head.group_time_ms, mixed, end)) as pieces:
+            async for piece in pieces:
+                yield pb.DumpPart(rows=piece)
         yield pb.DumpPart(end=end)
     except StateCorrupt as corruption:
         text = f"rows of {replica.shard_id} cannot be read on this node: ask another replica"
@@ -77,22 +80,25 @@ def _head(replica: Replica, witness: pb.TermPoint) -> pb.DumpHead:
     )
 
 
-async def _pieces(view: FrozenView, now_ms: int, mixed: ShardState | None, end: pb.DumpEnd) -> AsyncIterator[bytes]:
+async def _pieces(view: FrozenView, now_ms: int, mixed: ShardState | None, end: pb.DumpEnd) -> AsyncGenerator[bytes]:
     """The encoded rows, which are counted in `end`, cut into pieces without regard to where a row ends. `mixed`: the
     record of the shard, if the replica has foreign keys; these are left out."""
     waiting = bytearray()
-    for number, (row_key, stored) in enumerate(view.scan(keys.DATA_PREFIX, keys.DATA_END), start=1):
+    rows = 0
+    stream = view.stream_ranges(KeyRanges(keys.DATA_PREFIX, [b""], b"", b""))
+    for number, (row_key, stored) in enumerate(stream, start=1):
         header = header_of(stored)
         key = row_key[_KEY_AT:]
         if not header.expired(now_ms) and (mixed is None or mixed.owns(key)):
-            row = SavedRow(key, value_of(stored), *header)
-            waiting += encode_row(row)
-            end.rows += 1
-            end.row_bytes += row.size
+            waiting += encode_row((key, value_of(stored), *header))
+            rows += 1
         while len(waiting) >= PIECE_BYTES:
+            end.row_bytes += PIECE_BYTES
             yield bytes(waiting[:PIECE_BYTES])
             del waiting[:PIECE_BYTES]
         if number % SLICE_ROWS == 0:
             await asyncio.sleep(0)
+    end.rows = rows
+    end.row_bytes += len(waiting)
     if waiting:
         yield bytes(waiting)

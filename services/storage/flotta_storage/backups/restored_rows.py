@@ -9,6 +9,7 @@ before it.
 from __future__ import annotations
 
 import enum
+from itertools import compress
 from typing import Final, NamedTuple
 
 from flotta_replica.api import Command, Overlay
@@ -54,22 +55,26 @@ def load_rows(overlay: Overlay, command: Command) -> LoadResult:
     if state is None or state.stage is not Stage.SERVES:
         return LoadResult(LoadKind.MOVED)
     rows = read_rows(command.args)
-    for row, owned in zip(rows, state.own([row.key for row in rows]), strict=True):
+    versions = rows.column("version")
+    for key, owned, version in zip(rows.keys, state.own(rows.keys), versions, strict=True):
         if not owned:
-            return LoadResult(LoadKind.MOVED, key=row.key)
-        if row.version >= command.revision:
-            return LoadResult(LoadKind.TOO_NEW, key=row.key)
-    stored = [encode_row(row.version, row.create_ms, row.update_ms, row.expire_ms, row.value) for row in rows]
-    there = overlay.multi_get([keys.data_key(row.key) for row in rows])
-    for row, before, after in zip(rows, there, stored, strict=True):
+            return LoadResult(LoadKind.MOVED, key=key)
+        if version >= command.revision:
+            return LoadResult(LoadKind.TOO_NEW, key=key)
+    row_keys = list(map(keys.data_key, rows.keys))
+    expiry_times_ms = rows.column("expire_ms")
+    times_ms = (rows.column("create_ms"), rows.column("update_ms"), expiry_times_ms)
+    stored = list(map(encode_row, versions, *times_ms, rows.values()))
+    present = overlay.multi_get(row_keys)
+    for key, before, after in zip(rows.keys, present, stored, strict=True):
         if before is not None and before != after:
-            return LoadResult(LoadKind.CONFLICT, key=row.key)
-    fresh = [(row, after) for row, before, after in zip(rows, there, stored, strict=True) if before is None]
-    for row, after in fresh:
-        overlay.put(keys.data_key(row.key), after)
-        if row.expire_ms:
-            overlay.put(keys.expiry_key(row.expire_ms, row.key), b"")
-    if fresh:
-        noted = [(keys.data_key(row.key), after) for row, after in fresh]
-        overlay.note(NotedChange(command.revision, command.now_ms, noted))
-    return LoadResult(LoadKind.LOADED, len(fresh))
+            return LoadResult(LoadKind.CONFLICT, key=key)
+    is_new = [before is None for before in present]
+    new_rows = list(compress(zip(row_keys, stored, strict=True), is_new))
+    overlay.write(new_rows)
+    for key, expire_ms in compress(zip(rows.keys, expiry_times_ms, strict=True), is_new):
+        if expire_ms:
+            overlay.put(keys.expiry_key(expire_ms, key), b"")
+    if new_rows:
+        overlay.note(NotedChange(command.revision, command.now_ms, new_rows))
+    return LoadResult(LoadKind.LOADED, len(new_rows))

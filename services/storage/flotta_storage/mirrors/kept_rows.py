@@ -23,7 +23,7 @@ from flotta_storage.requests.shard_access import LeaderRequest
 def serve_kept_rows(request: LeaderRequest) -> None:
     operation = request.operation
     try:
-        rows = read_rows(operation.value)
+        rows = list(read_rows(operation.value))
     except ValueError as error:
         request.reply(replies.refused(operation, Refusal("value", f"value has invalid rows: {error}")))
         return

@@ -20,7 +20,7 @@ from flotta_cluster.errors import AlreadyExists, InvalidArgument, PreconditionFa
 from flotta_proto.flotta import access_pb2 as access
 from flotta_proto.flotta.operator_pb2 import ListUnfinishedResponse
 from flotta_proto.kvdb import coordinator_pb2 as kvdb
-from flotta_runtime.saved_rows import SavedRow
+from flotta_runtime.saved_rows import RowBlock, SavedRow
 
 from tests.harness.refusals import has_reason
 from tests.unit.admin.saved_manifests import manifest, saved
@@ -65,7 +65,7 @@ def test_ttls_of_the_applications_live_rows_are_extended(name, extension_ms, tim
     rows = [SavedRow(key, b"", 1, 1, 1, expire_ms) for key, expire_ms in expiry_times.items()]
     backup = manifest(saved("a", "g10001")).model_copy(update={"begun_ms": 100, "ended_ms": 160})
     expired = ExpiredRows(backup, extension_ms)
-    loaded = expired.extend(Target(saved("a", "g10001"), name, 1, 1), rows, 200)
+    loaded = expired.extend(Target(saved("a", "g10001"), name, 1, 1), RowBlock.of(rows), 200)
     assert [row.expire_ms for row in loaded] == times
     assert (expired.total, expired.recoverable) == (total, recoverable)
     assert bool(expired.describe()) == bool(recoverable)

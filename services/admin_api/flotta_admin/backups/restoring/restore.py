@@ -13,9 +13,12 @@ since loading the same rows twice changes nothing.
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_right
+from collections import defaultdict
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, closing
 from dataclasses import dataclass, replace
+from itertools import accumulate
 from pathlib import Path
 from typing import Final
 
@@ -36,7 +39,7 @@ from flotta_native import key_hashes
 from flotta_proto.kvdb.coordinator_pb2 import ALIVE, ShardDetail, ShardRecord
 from flotta_runtime.clock import Clock
 from flotta_runtime.resource_scope import ResourceScope
-from flotta_runtime.saved_rows import SavedRow, encode_row
+from flotta_runtime.saved_rows import RowBlock
 
 from flotta_admin.backups.restoring import restored_credentials, restored_tables
 from flotta_admin.backups.restoring.restored_permissions import describe_access, missing_credentials
@@ -65,20 +68,20 @@ class Batches:
     def __init__(self, table_id: str, shard_count: int) -> None:
         self._table_id = table_id
         self._count = shard_count
-        self._held: dict[int, list[SavedRow]] = {}
+        self._held: dict[int, list[bytes]] = {}  # encoded rows, by shard index
         self._bytes: dict[int, int] = {}
 
-    def add(self, rows: list[SavedRow]) -> list[tuple[int, bytes]]:
+    def add(self, rows: RowBlock) -> list[tuple[int, bytes]]:
         """The batches to send now, as (shard index, encoded rows)."""
         due: list[tuple[int, bytes]] = []
-        hashes = key_hashes(hashed_parts(self._table_id, [row.key for row in rows]))
-        for row, hashed in zip(rows, hashes, strict=True):
-            index = hashed % self._count
-            if self._bytes.get(index, 0) + row.size > BATCH_BYTES and index in self._held:
-                due.append(self._take(index))
-            self._held.setdefault(index, []).append(row)
-            self._bytes[index] = self._bytes.get(index, 0) + row.size
-            if len(self._held[index]) >= BATCH_ROWS:
+        hashes = key_hashes(hashed_parts(self._table_id, rows.keys))
+        by_shard = defaultdict[int, list[bytes]](list)
+        for row, hashed in zip(rows.encoded_rows(), hashes, strict=True):
+            by_shard[hashed % self._count].append(row)
+        for index, new_rows in by_shard.items():
+            self._held.setdefault(index, []).extend(new_rows)
+            self._bytes[index] = self._bytes.get(index, 0) + sum(map(len, new_rows))
+            while len(self._held.get(index, ())) >= BATCH_ROWS or self._bytes.get(index, 0) > BATCH_BYTES:
                 due.append(self._take(index))
         while sum(self._bytes.values()) > HELD_BYTES_MAX:
             due.append(self._take(max(self._bytes, key=lambda index: self._bytes[index])))
@@ -88,8 +91,15 @@ class Batches:
         return [self._take(index) for index in sorted(self._held)]
 
     def _take(self, index: int) -> tuple[int, bytes]:
-        del self._bytes[index]
-        return index, b"".join(map(encode_row, self._held.pop(index)))
+        """The first rows of a shard that fit into a batch; at least one."""
+        held = self._held[index]
+        count = max(1, bisect_right(list(accumulate(map(len, held[:BATCH_ROWS]))), BATCH_BYTES))
+        batch = b"".join(held[:count])
+        del held[:count]
+        self._bytes[index] -= len(batch)
+        if not held:
+            del self._held[index], self._bytes[index]
+        return index, batch
 
 
 class Restore:
@@ -298,7 +308,7 @@ async def _check_free_space(coordinators: CoordinatorClient) -> None:
         raise PreconditionFailed(f"{full[0]}; nothing was changed", ErrorInfo(ErrorReason.DISK_FULL))
 
 
-async def _rows(directory: Path, shard: ShardFile) -> AsyncGenerator[list[SavedRow]]:
+async def _rows(directory: Path, shard: ShardFile) -> AsyncGenerator[RowBlock]:
     with ResourceScope() as scope:
         reading = scope.open(closing, files.read_rows(directory, shard))
         while (rows := await asyncio.to_thread(scope.run, lambda: next(reading, None))) is not None:
