@@ -45,6 +45,7 @@ class IndexWorkload:
     def __init__(self, cluster: ClusterWorld, process: ClientProcess, headers: Mapping[bytes, set[RowHeader]]) -> None:
         self.histories = {table: TableHistory(headers) for table in KEYS}
         self.indexes: dict[str, list[str]] = {table: [] for table in KEYS}  # those that may exist
+        self.replaced_ms: dict[tuple[str, str], float] = {}  # when a dropped index was ready again; infinite until then
         self.contested: set[str] = set()  # tables whose writers try to break the unique index
         self.checks: list[Callable[[], None]] = []
         self._cluster, self._process = cluster, process
@@ -236,6 +237,12 @@ class IndexWorkload:
         except (*FAULTS, *REFUSALS) as error:
             self._transcript.note("indexes", f"query of {table}/{name}: {error!r}")
             self._transcript.count("queries_failed")
+        except flotta.InvalidArgumentError as error:
+            # The token of a page is refused by a newer index with the same name.
+            if self.replaced_ms.get((table, name), 0) < began_ms:
+                raise
+            self._transcript.note("indexes", f"query of the replaced {table}/{name}: {error!r}")
+            self._transcript.count("queries_of_replaced_indexes")
 
     async def count(self, table: str, index: Any, query: IndexQuery, limit: int = 0) -> None:
         began_ms = self.now_ms()

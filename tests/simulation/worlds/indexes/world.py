@@ -8,6 +8,7 @@ throughout, so that the checks know which rows have expired.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
@@ -203,6 +204,8 @@ class IndexWorld:
             await self._drop(table, name)
             await self._reset_rows(table)
             return
+        if (table, name) in workload.replaced_ms:
+            workload.replaced_ms[table, name] = workload.now_ms()
         self._transcript.note("indexes", f"{table}/{name} is ready")
         self._transcript.count("unique_builds" if unique else "builds")
         self._transcript.count("strict_builds", name == STRICT)
@@ -268,6 +271,7 @@ class IndexWorld:
     async def _drop(self, table: str, name: str) -> None:
         if name == self._workload.unique[table]:
             self._workload.contested.discard(table)
+        self._workload.replaced_ms[table, name] = math.inf
         await self._retry(partial(self._clients[1].table(table).drop_index, name, missing_ok=True))
         self._workload.indexes[table].remove(name)
         self._transcript.count("drops")
