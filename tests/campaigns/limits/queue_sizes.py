@@ -235,7 +235,8 @@ async def time_stats_and_takes(queue, consumer, **expected):
 
     async def take():
         await queue.put("job")
-        await (await consumer.take()).ack()
+        (job,) = await consumer.take(1)
+        await job.ack()
 
     began_s = time.monotonic()
     await queue.stats()

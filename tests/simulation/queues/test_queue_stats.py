@@ -95,14 +95,14 @@ def test_partial_count_finds_the_oldest_job_of_a_low_priority(calm, monkeypatch)
     put(calm, MAIL.ready(job(-5)))
     calm.wait(1_000)
     put(calm, MAIL.ready(job(-9)), *(MAIL.ready(job()) for _ in range(7)))
+    with monkeypatch.context() as patch:
+        patch.setattr(stats_requests, "STEP_ROWS", 2)
+        patch.setattr(stats_requests._PageCount, "_is_late", lambda _: True)
+        (late,) = list_queues(calm)
+    assert (late.ready, late.partial) == (6, True)  # two steps; the first uses the 4 jobs that the listing has counted
     for count_max, expected in ((3, (3, True)), (9, (9, False))):
         (mail,) = list_queues(calm, count_max=count_max)
         assert (mail.ready, mail.partial) == expected and mail.oldest_ready_ms >= 1_000
-    monkeypatch.setattr(stats_requests, "STEP_ROWS", 2)
-    monkeypatch.setattr(marker_blocks, "STEP_BLOCKS", 1)
-    monkeypatch.setattr(stats_requests._PageCount, "_is_late", lambda _: True)
-    (late,) = list_queues(calm)
-    assert (late.ready, late.partial) == (4, True)
 
 
 def test_pages_have_each_queue_once_during_a_split_and_a_merge(calm, monkeypatch):
