@@ -8,8 +8,7 @@ its group time, no records of request ids, and no foreign keys.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Final
 
@@ -18,7 +17,6 @@ from flotta_cluster.errors import Unavailable
 from flotta_consensus.api import StateCorrupt
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_replica.api import FrozenView
-from flotta_replica.merged_keys import KeyRanges
 from flotta_runtime.saved_rows import encode_row
 
 from flotta_storage.core import keys
@@ -44,9 +42,8 @@ async def dump(replica: Replica, witness: pb.TermPoint) -> AsyncIterator[pb.Dump
     try:
         yield pb.DumpPart(head=head)
         end = pb.DumpEnd()
-        async with aclosing(_pieces(view, head.group_time_ms, mixed, end)) as pieces:
-            async for piece in pieces:
-                yield pb.DumpPart(rows=piece)
+        async for piece in _pieces(view, head.group_time_ms, mixed, end):
+            yield pb.DumpPart(rows=piece)
         yield pb.DumpPart(end=end)
     except StateCorrupt as corruption:
         text = f"rows of {replica.shard_id} cannot be read on this node: ask another replica"
@@ -80,13 +77,12 @@ def _head(replica: Replica, witness: pb.TermPoint) -> pb.DumpHead:
     )
 
 
-async def _pieces(view: FrozenView, now_ms: int, mixed: ShardState | None, end: pb.DumpEnd) -> AsyncGenerator[bytes]:
+async def _pieces(view: FrozenView, now_ms: int, mixed: ShardState | None, end: pb.DumpEnd) -> AsyncIterator[bytes]:
     """The encoded rows, which are counted in `end`, cut into pieces without regard to where a row ends. `mixed`: the
     record of the shard, if the replica has foreign keys; these are left out."""
     waiting = bytearray()
     rows = 0
-    stream = view.stream_ranges(KeyRanges(keys.DATA_PREFIX, [b""], b"", b""))
-    for number, (row_key, stored) in enumerate(stream, start=1):
+    for number, (row_key, stored) in enumerate(view.scan(keys.DATA_PREFIX, keys.DATA_END), start=1):
         header = header_of(stored)
         key = row_key[_KEY_AT:]
         if not header.expired(now_ms) and (mixed is None or mixed.owns(key)):
