@@ -53,7 +53,7 @@ class Cleaner:
         if create_schema is not None:
             _create(client, create_schema)
             self._tables = {info.name: _record(client, info) for info in client.tables()}
-            self._writes = plan_writes((kept.info, kept.rows) for kept in self._tables.values())
+            self._writes = plan_writes((kept.info, kept.indexes, kept.rows) for kept in self._tables.values())
             self._created_by = create_schema
 
     def _restore(self, client: Client, tables: list[TableInfo]) -> None:

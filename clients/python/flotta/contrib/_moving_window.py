@@ -17,10 +17,13 @@ import struct
 from itertools import starmap
 from typing import NamedTuple
 
+from flotta_cluster.hashing import tag_of
+
 from flotta.models import Entry
 
 PAGES = "limits:pages:"
 PAGE_HITS = 32
+_TAG_BYTES_MAX = 900  # the rest of a page's key needs 96 of the 1,024 bytes
 _RECORD = struct.Struct("<dq")
 _BASE_MIN = 1 << 61  # a base is less than twice this, which leaves 2**62 for costs
 Hit = tuple[float, int]
@@ -114,7 +117,11 @@ class MovingWindow:
         return [record for record in _RECORD.iter_unpack(value) if record[0] > self._start_s]
 
     def _page_key(self, position: int) -> bytes:
-        return f"{PAGES}{hashlib.sha256(self._name).hexdigest()}/{position:016x}".encode()
+        """Has the tag of the window's row, where a key can, so that a table with tags keeps both in one shard."""
+        tag = tag_of(self._name)
+        if b"}" in tag or len(tag) > _TAG_BYTES_MAX:
+            tag = b""
+        return b"%s{%s}%s/%016x" % (PAGES.encode(), tag, hashlib.sha256(self._name).hexdigest().encode(), position)
 
 
 def _pack(records: list[Hit]) -> bytes:

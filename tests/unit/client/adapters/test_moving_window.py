@@ -8,6 +8,7 @@ import struct
 import pytest
 from flotta import Entry
 from flotta.contrib._moving_window import PAGE_HITS, MovingWindow, Page
+from flotta_cluster.hashing import is_within_one_tag, tag_of
 
 EXPIRY_S = 60
 RECORD = struct.Struct("<dq")
@@ -84,6 +85,24 @@ def test_long_row_of_an_earlier_release_shrinks_with_one_hit() -> None:
     table.row = RECORD.pack(table.now_s, 1) * 5_000
     assert table.hit(5_001, 1) and not table.hit(5_001, 1)
     assert len(table.row) <= ROW_BYTES_MAX
+
+
+@pytest.mark.parametrize(
+    ("name", "shares_shard"),
+    [
+        (b"hits:ann", True),
+        (b"hits:{ann}/5", True),
+        (b"hits:{" + b"n" * 894, True),
+        (b"a}", False),
+        (b"n" * 1024, False),
+    ],
+    ids=["plain", "tagged", "longest", "brace", "too long"],
+)
+def test_pages_have_the_tag_of_their_window(name: bytes, shares_shard: bool) -> None:
+    window = MovingWindow(name, RECORD.pack(1, 1) * 2 * PAGE_HITS, EXPIRY_S, 2)
+    page = window.add(1)
+    assert page is not None and len(page.key) <= 1024
+    assert (tag_of(page.key) == tag_of(name) and is_within_one_tag(*window.page_range())) is shares_shard
 
 
 def test_expired_pages_are_skipped_with_one_read() -> None:

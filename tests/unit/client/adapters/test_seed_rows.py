@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from flotta import Entry, TableInfo
+from unittest.mock import Mock
+
+from flotta import Entry, IndexField, IndexInfo, TableInfo
 from flotta_cluster.hashing import shard_index
 from flotta_pytest._seed_rows import plan_writes
 
@@ -13,8 +15,9 @@ def row(key: bytes, version: int, created_ms: int, updated_ms: int = 0, expires_
     return Entry(key, b"", version, created_ms, updated_ms or created_ms, expires_ms)
 
 
-def planned(table: TableInfo, *rows: Entry) -> list[list[bytes]]:
-    return [[b"".join(write.rows) for write in writes] for writes in plan_writes([(table, list(rows))])]
+def planned(table: TableInfo, *rows: Entry, index_on: str = "name") -> list[list[bytes]]:
+    index = Mock(IndexInfo, fields=[Mock(IndexField, path=index_on)])
+    return [[b"".join(write.rows) for write in writes] for writes in plan_writes([(table, [index], list(rows))])]
 
 
 def test_one_commit_is_one_write_and_an_update_is_another() -> None:
@@ -31,3 +34,9 @@ def test_equal_versions_of_different_shards_are_different_commits() -> None:
     keys = [bytes([letter]) for letter in b"abcdefgh"]
     writes = planned(TableInfo("posts", "t1", 2, 1), *(row(key, 1, 10) for key in keys))
     assert writes == [sorted(b"".join(key for key in keys if shard_index(key, 2) == shard) for shard in range(2))]
+
+
+def test_index_on_a_time_keeps_the_key_order_across_shards() -> None:
+    rows = [row(bytes([letter]), 1, 10) for letter in b"abcdefgh"]
+    (writes,) = planned(TableInfo("posts", "t1", 2, 1), *rows, index_on="$created")
+    assert b"".join(writes) == b"abcdefgh"
