@@ -14,13 +14,14 @@ from flotta_proto.flotta import kv_pb2, kv_pb2_grpc
 from flotta_proto.flotta.kv_tables_pb2_grpc import add_KvServicer_to_server as add_TableKvServicer_to_server
 from flotta_proto.flotta.pipeline_pb2_grpc import add_PipelineServicer_to_server
 from flotta_proto.flotta.tables_pb2_grpc import add_TablesServicer_to_server
-from flotta_proto.flotta.txn_pb2_grpc import add_SnapshotsServicer_to_server
+from flotta_proto.flotta.txn_pb2_grpc import add_SnapshotsServicer_to_server, add_TransactionsServicer_to_server
 from flotta_proto.flotta.watch_pb2_grpc import add_WatchesServicer_to_server
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb import gateway_pb2_grpc
 from flotta_runtime.tls.process_tls import Tls
 
 from scripts.free_ports import free_port
+from tests.harness.client.fake_commits import FakeCommits
 from tests.harness.client.fake_pipeline import FakePipeline
 from tests.harness.client.fake_snapshots import FakeSnapshots
 from tests.harness.client.fake_tables import FakeTableKv, FakeTables
@@ -55,9 +56,11 @@ class FakeGateway(gateway_pb2_grpc.KvGatewayServicer, kv_pb2_grpc.KvServicer):
         pipeline: FakePipeline | None = None,
         watches: FakeWatches | None = None,
         tls: Tls | None = None,
+        knows_commits: bool = False,
     ) -> None:
         self.shard_id = shard_id
         self.tables = FakeTables(FakeGateway) if knows_tables else None  # type: ignore[abstract]
+        self.commits = FakeCommits(self) if knows_commits else None
         self.rows: dict[bytes, gw.KeyValue] = {}
         self.outcomes: dict[str, Any] = {}
         self.version = 0
@@ -85,6 +88,8 @@ class FakeGateway(gateway_pb2_grpc.KvGatewayServicer, kv_pb2_grpc.KvServicer):
         for server in served:
             gateway_pb2_grpc.add_KvGatewayServicer_to_server(self, server)
             kv_pb2_grpc.add_KvServicer_to_server(self, server)
+            if self.commits is not None:
+                add_TransactionsServicer_to_server(self.commits, server)
             if self.tables is not None:
                 add_TableKvServicer_to_server(FakeTableKv(self.tables), server)  # type: ignore[abstract]
                 add_TablesServicer_to_server(self.tables, server)

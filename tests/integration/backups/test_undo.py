@@ -187,6 +187,26 @@ async def test_row_that_is_written_during_the_undo_is_skipped_alone(cluster):
     assert (times[b"a"], times[b"c"], times[b"d"]) == (5, 5, (await table.get("d")).update_time_ms)
 
 
+async def test_rows_keep_their_expiry_times_unless_these_have_passed(cluster):
+    table = cluster.client.table("default")
+    later_ms = 4_000_000_000_000
+    version = await table.put("replaced", "bad")
+    requests = [
+        Restore(b"inserted", b"old", 0, later_ms, 1, create_time_ms=5),
+        Restore(b"updated", b"old", await table.put("updated", "bad"), later_ms, 1),
+        Restore(b"expired", b"old", 0, 5, 1, create_time_ms=5),
+        Restore(b"replaced", b"old", version, 5, 1),
+    ]
+
+    def restore():
+        with Client(f"127.0.0.1:{cluster.gateway.port}") as client:
+            return UndoWriter(client, "default").batch(requests)
+
+    assert [type(response) for response in await asyncio.to_thread(restore)] == [int, int, type(None), int]
+    expiries = {entry.key: entry.expire_time_ms async for entry in table.scan()}
+    assert expiries == {b"inserted": later_ms, b"updated": later_ms}
+
+
 async def test_held_upgrade_refuses_to_reorder_an_index(tmp_path):
     async with held_cluster(tmp_path / "data", nodes=1, backup_dir=tmp_path / "backups") as cluster:
         await cluster.client.create_table("notes", shards=1, replicas=1)

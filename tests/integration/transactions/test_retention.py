@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 from flotta import InvalidArgumentError, PreconditionFailedError, Put, VersionMismatchError
-from flotta.bulk.plan import SAME_EXPIRY_MS
 from flotta.contrib._tables import SharedTable
 from flotta_cluster.error_info import ErrorReason
 from flotta_cluster.queue_rows import QUEUE_PREFIX
@@ -317,4 +316,4 @@ def test_load_finds_the_expiry_column_as_it_finds_a_key_column(events, flotta, t
     assert "there is no column 'valid.untl'; did you mean 'Valid_Until'?" in load("valid.untl", code=2).stderr
     for column in ("Valid.Until", "valid_until"):
         load(column)
-        assert [entry.expire_time_ms for entry in events.scan()] == [pytest.approx(LATER_MS, abs=SAME_EXPIRY_MS)]
+        assert [entry.expire_time_ms for entry in events.scan()] == [LATER_MS]

@@ -10,10 +10,9 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from flotta import DuplicateError, OutcomeUnknownError, VersionMismatchError
-from flotta._core import arguments
 from flotta.bulk.undo_plan import WRITES, Restore, Verdict, join
 from flotta.bulk.undoing import RowResult, Undo
-from flotta.models import Delete, Entry, Put
+from flotta.models import Delete, Entry
 
 QUEUE = b"!q{"
 KEYS = [QUEUE + b"mail}1", *(b"k%d" % number for number in range(8))]
@@ -70,7 +69,7 @@ class ModelTable:
         self._interleave()
         return self.now_ms
 
-    def batch(self, requests: Sequence[Put | Delete]) -> list[object]:
+    def batch(self, requests: Sequence[Restore | Delete]) -> list[object]:
         responses: dict[int, object] = {}
         for position in self.random.sample(range(len(requests)), len(requests)):
             self._interleave(may_tick=False)
@@ -81,14 +80,14 @@ class ModelTable:
                 responses[position] = OutcomeUnknownError("no answer")
         return [responses[position] for position in range(len(requests))]
 
-    def _apply(self, request: Put | Delete) -> object:
+    def _apply(self, request: Restore | Delete) -> object:
         key = request.key
         row = self.visible(self.rows, key)
         if isinstance(request, Delete) and row is None:
             return None
         if request.if_version not in (None, 0 if row is None else row.version):
             return VersionMismatchError("another version")
-        if isinstance(request, Put) and self.is_taken(key, request.value):
+        if isinstance(request, Restore) and self.is_taken(key, request.value):
             return DuplicateError("taken")
         assert not key.startswith(QUEUE), "a queue was changed"
         assert self.content(self.before, key) != self.content(self.after, key), "the copies agree"
@@ -99,10 +98,9 @@ class ModelTable:
         if isinstance(request, Delete):
             del self.rows[key]
         else:
-            ttl_ms = arguments.ttl_ms(request.ttl_ms)
-            expire_time_ms = ttl_ms and self.now_ms + ttl_ms + LATENCY_MS
+            expire_time_ms = request.ttl_ms and self.now_ms + request.ttl_ms + LATENCY_MS
             self._put(key, request.value, expire_time_ms, "undo")
-            if isinstance(request, Restore):
+            if request.create_time_ms:
                 self.rows[key] = self.rows[key]._replace(create_ms=request.create_time_ms)
             assert self.rows[key].create_ms == self.before[key].create_ms, "the row has another creation time"
         assert self.content(self.rows, key) == self.content(self.before, key), "the row is not as it was before"

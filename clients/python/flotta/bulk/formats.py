@@ -13,6 +13,7 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
+from json.encoder import encode_basestring
 from typing import BinaryIO
 
 from flotta_cluster.text_format import count
@@ -23,7 +24,16 @@ from flotta.bulk.fields import BadInput, UnknownColumns
 from flotta.bulk.json_text import parsed, syntax_hint
 from flotta.bulk.mangled_cells import is_mangled, is_total
 from flotta.bulk.rows import FIELDS, IGNORED, Row, checked_row, row_of
-from flotta.bulk.splitting import COMMENT, SEPARATOR_LINE, SEPARATORS, CsvSplitter, Dialect, Unquoted, sniff_separator
+from flotta.bulk.splitting import (
+    COMMENT,
+    SEPARATOR_LINE,
+    SEPARATORS,
+    CsvSplitter,
+    Dialect,
+    Unquoted,
+    quoted_cell,
+    sniff_separator,
+)
 from flotta.bulk.text_lines import text_source
 from flotta.models import Entry, Page
 
@@ -145,13 +155,13 @@ def _fields(names: list[str], cells: list[str], line: int) -> dict[str, str]:
 
 
 def json_line(entry: Entry, write_never: bool) -> str:
-    fields: dict[str, str | int] = {}
-    for name, data in (("key", entry.key), ("value", entry.value)):
-        text = _text_of(data)
-        fields |= {f"{name}_base64": _base64(data)} if text is None else {name: text}
-    if entry.expire_time_ms or write_never:
-        fields["expire_time_ms"] = entry.expire_time_ms
-    return json.dumps(fields, ensure_ascii=False) + "\n"
+    expiry = f', "expire_time_ms": {entry.expire_time_ms}' if entry.expire_time_ms or write_never else ""
+    return f"{{{_json_member('key', entry.key)}, {_json_member('value', entry.value)}{expiry}}}\n"
+
+
+def _json_member(name: str, data: bytes) -> str:
+    text = _text_of(data)
+    return f'"{name}_base64": "{_base64(data)}"' if text is None else f'"{name}": {encode_basestring(text)}'
 
 
 def csv_line(entry: Entry, write_never: bool) -> str:
@@ -198,7 +208,7 @@ def mark_unfinished(file: BinaryIO, form: str) -> None:
 
 
 def _cell(text: str) -> str:
-    return '"' + text.replace('"', '""') + '"' if _QUOTED_CELL.search(text) else text
+    return quoted_cell(text) if _QUOTED_CELL.search(text) else text
 
 
 def _text_of(data: bytes) -> str | None:

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import fields
 from pathlib import Path
+from typing import Any
 
 from flotta_runtime import path_checks
 from flotta_runtime.config.texts import read_limited
 
 from flotta.bulk.atomic_files import atomic_file
-from flotta.bulk.plan import LoadCheckpoint
+from flotta.bulk.plan import LoadCheckpoint, Round, SentBatch
 
-_FORMAT = 1
+_FORMAT = 2
 
 
 class UnusableJournal(Exception):
@@ -29,6 +30,10 @@ class Journal:
     def __init__(self, path: Path | None) -> None:
         self.path = path
 
+    @property
+    def advice(self) -> str:
+        return f"remove {self.path} to load from the beginning"
+
     def read(self) -> LoadCheckpoint | None:
         """How far an earlier load has come. None: there is no journal of one."""
         if self.path is None:
@@ -36,8 +41,11 @@ class Journal:
         try:
             content = json.loads(read_limited(self.path))
             if content.pop("format") != _FORMAT:
-                raise ValueError("it was written by another release")
-            return LoadCheckpoint(**(content | {"gateways": tuple(content["gateways"])}))
+                problem = f"{self.path} was written by another release of Flotta"
+                raise UnusableJournal(f"{problem}; finish the load with that release, or {self.advice}")
+            if sent := content["round"]:
+                content["round"] = Round(**(sent | {"batch": SentBatch(**sent["batch"])}))
+            return LoadCheckpoint(**content)
         except FileNotFoundError:
             return None
         except (OSError, ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
@@ -48,10 +56,10 @@ class Journal:
         """The journal is on disk when this returns."""
         if self.path is None:
             return
-        content = {"format": _FORMAT, **asdict(reached)}
+        content = {"format": _FORMAT, **_fields_of(reached)}
         try:
             with atomic_file(self.path) as file:
-                file.write(json.dumps(content).encode("utf-8"))
+                file.write(json.dumps(content, default=_fields_of, separators=(",", ":")).encode("utf-8"))
         except OSError as error:
             wrong = f"{self.path} cannot be written: {error.strerror}"
             advice = "choose another path"
@@ -63,3 +71,8 @@ class Journal:
     def remove(self) -> None:
         if self.path is not None:
             self.path.unlink(missing_ok=True)
+
+
+def _fields_of(record: LoadCheckpoint | Round | SentBatch) -> dict[str, Any]:
+    """Unlike `asdict`, it does not copy the items of lists one by one."""
+    return {field.name: getattr(record, field.name) for field in fields(record)}

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import re
+import secrets
 from collections import Counter
+from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final
 
@@ -20,6 +22,19 @@ class NumberText(str):
 def parse_strictly(text: str) -> Any:
     """Like `parsed`, but it rejects NaN and Infinity, and returns numbers as NumberText."""
     return _STRICT_DECODER.decode(text)
+
+
+def parse_each_strictly(texts: Sequence[bytes]) -> list[Any]:
+    """`parse_strictly` for at least one text. Its error does not say which one is invalid.
+
+    They are parsed as one array, in which objects share the names of their fields. A marker that no text can contain
+    stands between them, to prove that each is exactly one item.
+    """
+    marker = secrets.token_hex(8)
+    items: list[Any] = parse_strictly((b"[%b]" % f',"{marker}",'.encode().join(texts)).decode())
+    if len(items) != 2 * len(texts) - 1 or items[1::2] != [marker] * (len(texts) - 1):
+        raise ValueError("a text is not one JSON value")
+    return items[::2]
 
 
 def parsed(text: str) -> Any:

@@ -2,12 +2,9 @@
 it also keeps a row that another client writes meanwhile. It then extends the life of a row with an equal value, but
 never shortens it.
 
-Before a batch is sent, the journal, if there is one, says which batch it is. So after an interruption it is known what
-may have been written: all rows before that batch, and any part of it.
-
-No row is written twice while the cluster remembers the request ids of the batch. Later, the load compares versions
-(`late_put_of`). It then writes a row again if its key was deleted meanwhile. If the number of shards has changed, it
-writes rows again even over newer values.
+The journal, if there is one, records each round of commits before it is sent. A resumed load retries that round under
+the same request ids, so no row is written twice. Once the shards have forgotten the ids, it compares versions instead.
+It then writes a row again if its key was deleted meanwhile.
 
 A batch is not atomic. If the cluster refuses a row, the other rows of its batch are still written, and the journal
 lists them, so that the next run sends only the refused and the corrected rows.
@@ -16,60 +13,42 @@ lists them, so that the next run sends only the refused and the corrected rows.
 from __future__ import annotations
 
 import operator
-import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
+from functools import cached_property, partial
 from itertools import islice
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from flotta_cluster.backoff import backoff
 from flotta_cluster.hashing import table_of
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
-from flotta_cluster.text_format import count
+from flotta_proto.flotta.txn_pb2 import Compare, Txn
 
 from flotta import errors
-from flotta._core.request_ids import REMEMBERED_MS
-from flotta._sync.tables import Table
+from flotta._core.batch_plan import BatchLimits, Keys, Layout, Outcome, Resume
+from flotta._sync.commits.batch_writer import BatchWriter
+from flotta._sync.tables import Table, calls_of_table
+from flotta.bulk.batch_state import BatchState, LoadRules, Unclear, Unwritten
 from flotta.bulk.fields import BadInput
 from flotta.bulk.journal import Journal, UnusableJournal
-from flotta.bulk.plan import (
-    LoadCheckpoint,
-    OnConflict,
-    RowDigest,
-    after_refusal,
-    batches,
-    extension_of,
-    is_written,
-    late_put_of,
-    outlives,
-    put_of,
-    wanted,
-)
+from flotta.bulk.plan import LoadCheckpoint, OnConflict, Round, RowDigest, SentBatch, batches, fingerprints
+from flotta.bulk.probes import can_set_times, read_layout
 from flotta.bulk.rows import Row
-from flotta.models import Entry, Get, Put
+from flotta.models import Entry
 
 T = TypeVar("T")
-ATTEMPT_MS = 10_000
-PAUSE_S = 0.1
-PAUSE_S_MAX = 2.0
-_PASSING = (errors.UnavailableError, errors.RateLimitedError, errors.OutcomeUnknownError)
+ATTEMPT_MS: Final = 10_000
+PAUSE_S: Final = 0.1
+PAUSE_S_MAX: Final = 2.0
+READ_KEYS_MAX: Final = 1_000
+IDLE_ROUNDS_MAX: Final = 20  # in a row, that settle nothing
+_PASSING: Final = (errors.UnavailableError, errors.RateLimitedError, errors.OutcomeUnknownError)
 """Errors that may pass. Request ids make it safe to try again."""
 
 
 class RefusedRow(BadInput):
     """The cluster has refused a row. The message says which later rows were loaded."""
-
-
-@dataclass(slots=True)
-class _Outcome:
-    """What became of the rows of a batch."""
-
-    written: list[Row] = field(default_factory=list)
-    refused: list[tuple[Row, str]] = field(default_factory=list)
-    expired: int = 0
-    skipped: int = 0
-    outliving: int = 0
 
 
 class Loading:
@@ -91,24 +70,19 @@ class Loading:
     ) -> None:
         self.rows = 0
         self.resumed_at = 0
-        self.expired = 0
-        self.skipped = 0
-        self.outliving = 0  # equal rows that expire later in the table than in the file
+        self.unwritten = Unwritten()
         self.waits_for = ""
         self._table = table
-        self._on_conflict = on_conflict
-        self._if_absent = on_conflict is OnConflict.SKIP
-        self._is_same = is_same
+        self._calls = calls_of_table(table)
+        self._rules = LoadRules(on_conflict, is_same, default_ttl_ms)
         self._unit = unit
-        self._default_ttl_ms = default_ttl_ms  # only to compare expiry times; the shards apply it
         self._gateways = tuple(gateways)
         self._journal = journal
         self._timeout_s = timeout_ms / 1000
         self._attempt_ms = min(ATTEMPT_MS, timeout_ms)
         self._on_progress = on_progress
         self._now_ms = now_ms
-        self._stuck_since_s: float | None = None
-        self._retries = 0
+        self._layout: Layout | None = None
 
     def run(self, rows: Iterable[Row]) -> None:
         """Return when no row is left to write.
@@ -119,216 +93,181 @@ class Loading:
         """
         given = iter(rows)
         passed = RowDigest()
+        if_absent = self._rules.on_conflict is OnConflict.SKIP
         reached = self._journal.read()
         if reached is None:
-            reached = LoadCheckpoint(_new_load_id(), self._gateways, 0, passed.digest, if_absent=self._if_absent)
+            reached = LoadCheckpoint(gateways=self._gateways, if_absent=if_absent, rows=0, digest=passed.digest)
         else:
-            reached = self._resume(reached, given, passed)
-        for batch in batches(given, reached.batch_rows):
-            reached = self._load_batch(batch, reached)
-            for row in batch:
-                passed.add(row)
-            reached = replace(reached, rows=passed.rows, digest=passed.digest, batch_rows=0, written={})
-            self.rows = passed.rows
-            self._on_progress()
+            self._check_journal(reached, if_absent)
+            self._skip_loaded(reached, given, passed)
+        if reached.round is not None:
+            reached = self._resume_batch(list(islice(given, reached.round.batch.rows)), reached, passed)
+        for batch in batches(given):
+            passed.add(batch)
+            begun = SentBatch(rows=len(batch), digest=passed.digest, began_ms=self._now_ms())
+            state = BatchState(batch, self._rules, begun.began_ms, reached.settled, self.unwritten)
+            reached = self._finish_batch(state, begun, reached, begun.began_ms)
         self._journal.remove()
 
-    def _load_batch(self, batch: Sequence[Row], reached: LoadCheckpoint) -> LoadCheckpoint:
-        """Write all rows of the batch, or raise RefusedRow. Returns the checkpoint under which they were written."""
-        was_sent_before = reached.batch_rows > 0
-        if not was_sent_before:
-            sent_ms = self._now_ms()
-            revisions = self._retried(self._revisions)
-            reached = replace(
-                reached, gateways=self._gateways, batch_rows=len(batch), sent_ms=sent_ms, revisions=revisions
-            )
-            self._journal.write(reached)
-        outcome = self._write(batch, reached)
-        if not outcome.refused:
-            self.expired += outcome.expired
-            self.skipped += outcome.skipped
-            self.outliving += outcome.outliving
-            return reached
-        reached = after_refusal(reached, outcome.written, _new_load_id())
-        self._journal.write(reached)
-        if was_sent_before:  # the refusal may be a remembered one, whose cause has been repaired
-            return self._load_batch(batch, reached)
-        raise self._refusal(batch, outcome, reached)
-
-    def _refusal(self, batch: Sequence[Row], outcome: _Outcome, reached: LoadCheckpoint) -> RefusedRow:
-        unit = self._unit
-        first, reason = min(outcome.refused, key=lambda refusal: refusal[0].line)
-        message = f"{unit} {first.line}: {reason}"
-        if len(outcome.refused) > 1:
-            message += f"; {count(len(outcome.refused) - 1, 'later row')} rejected too"
-        later = [row.line for row in batch if row.line > first.line and is_written(row, reached)]
-        if later:
-            message += f"; {count(len(later), 'later row')} of the same batch loaded, up to {unit} {later[-1]}"
-        return RefusedRow(message)
-
-    def _resume(self, earlier: LoadCheckpoint, given: Iterator[Row], passed: RowDigest) -> LoadCheckpoint:
-        """Skip the rows that are done. Returns the checkpoint to continue from."""
+    def _check_journal(self, earlier: LoadCheckpoint, if_absent: bool) -> None:
+        start_over = self._journal.advice
         if not set(earlier.gateways) & set(self._gateways):
             before = ",".join(earlier.gateways)
             now = ",".join(self._gateways)
-            raise UnusableJournal(
-                f"this load was started through {before}; pass --gateway {now},{before} if that is the same cluster, "
-                f"or remove {self._journal.path} to load from the beginning"
-            )
-        for row in islice(given, earlier.rows):
-            passed.add(row)
-        start_over = f"remove {self._journal.path} to load from the beginning"
-        if earlier.if_absent != self._if_absent:
+            advice = f"pass --gateway {now},{before} if that is the same cluster, or {start_over}"
+            raise UnusableJournal(f"this load was started through {before}; {advice}")
+        if earlier.if_absent != if_absent:
             how = "with" if earlier.if_absent else "without"
             raise UnusableJournal(f"this load was started {how} --if-absent; continue {how} it, or {start_over}")
-        if passed.digest != earlier.digest:
-            raise UnusableJournal(f"the first {earlier.rows} rows are not those that were loaded; {start_over}")
         revisions = self._retried(self._revisions)
         if earlier.revisions and {*map(table_of, revisions)} != {*map(table_of, earlier.revisions)}:
-            raise UnusableJournal(
-                f"this load was started into another table, or one that has been dropped; {start_over}"
-            )
+            problem = "this load was started into another table, or one that has been dropped"
+            raise UnusableJournal(f"{problem}; {start_over}")
         if any(revisions.get(shard, revision) < revision for shard, revision in earlier.revisions.items()):
             raise UnusableJournal(f"this is not the cluster where the load was started; {start_over}")
+
+    def _skip_loaded(self, earlier: LoadCheckpoint, given: Iterator[Row], passed: RowDigest) -> None:
+        for batch in batches(islice(given, earlier.rows)):
+            passed.add(batch)
+        if passed.digest != earlier.digest:
+            problem = f"the first {earlier.rows} rows are not those that were loaded"
+            raise UnusableJournal(f"{problem}; {self._journal.advice}")
         self.rows = self.resumed_at = passed.rows
-        if not earlier.batch_rows:
-            return earlier
-        return _comparable(earlier, revisions)
 
-    def _write(self, batch: Sequence[Row], reached: LoadCheckpoint) -> _Outcome:
-        """Return when the cluster has answered for every row."""
-        chosen = wanted(batch, reached.sent_ms, if_absent=self._if_absent)
-        outcome = _Outcome()
-        outcome.expired = sum(0 < row.ends_ms(reached.sent_ms) <= reached.sent_ms for row in batch)
-        if self._if_absent:
-            outcome.skipped = len(batch) - outcome.expired - len(chosen)
-        waiting = [(row, put_of(row, reached, self._on_conflict)) for row in chosen if not is_written(row, reached)]
-        existing = self._send(waiting, outcome, reached)
-        while extensions := self._settle_existing(existing, reached.sent_ms, outcome):
-            existing = self._send(extensions, outcome, None)
-        return outcome
+    def _resume_batch(self, batch: Sequence[Row], earlier: LoadCheckpoint, passed: RowDigest) -> LoadCheckpoint:
+        sent = earlier.round
+        assert sent is not None
+        passed.add(batch)
+        if passed.digest != sent.batch.digest:
+            problem = f"the first {earlier.rows + sent.batch.rows} rows are not those that were sent"
+            raise UnusableJournal(f"{problem}; {self._journal.advice}")
+        state = BatchState(batch, self._rules, sent.batch.began_ms, earlier.settled, self.unwritten)
+        keys = state.resume(sent)
+        if sent.replaces and self._rules.on_conflict is not OnConflict.REPLACE:  # a retry could overwrite values
+            self._resolve(state, Unclear(conflicting=[], doubtful=keys), earlier)
+        else:
+            self._resolve(state, self._send(state, sent, is_retry=True), earlier)
+        return self._finish_batch(state, sent.batch, earlier, self._now_ms())
 
-    def _send(self, writes: Sequence[tuple[Row, Put]], outcome: _Outcome, reached: LoadCheckpoint | None) -> list[Row]:
-        """Returns the rows whose conditions failed. `reached` is None for writes that are always safe to repeat."""
-        waiting = list(writes)
-        existing: list[Row] = []
-        part_rows = len(writes)
-        while waiting:
-            part = waiting[:part_rows]
-            waiting = waiting[part_rows:]
-            try:
-                if reached is not None and not 0 <= self._now_ms() - reached.sent_ms < REMEMBERED_MS:
-                    part = self._pending_writes([row for row, _ in part], reached)
-                puts = [put for _, put in part]
-                results = self._table.batch(puts, return_errors=True, timeout_ms=self._attempt_ms) if puts else []
-            except errors.InvalidArgumentError as error:
-                if len(part) > 1:  # more than this gateway accepts at once
-                    part_rows = len(part) // 2
-                    waiting = part + waiting
-                    continue
-                results = [error]
-            except _PASSING as error:
-                results = [error] * len(part)
-            stuck: errors.FlottaError | None = None
-            for (row, put), result in zip(part, results, strict=True):
-                if not isinstance(result, errors.FlottaError):
-                    outcome.written.append(row)
-                elif isinstance(result, _PASSING):
-                    waiting.append((row, put))
-                    stuck = result
-                elif isinstance(result, errors.InvalidArgumentError | errors.DuplicateError):
-                    outcome.refused.append((row, str(result)))
-                elif isinstance(result, errors.VersionMismatchError):
-                    existing.append(row)
-                else:
-                    raise result
-            if stuck is None:
-                self._progressed()
-            else:
-                self._back_off(stuck)
-        return existing
+    def _finish_batch(
+        self, state: BatchState, batch: SentBatch, reached: LoadCheckpoint, now_ms: int
+    ) -> LoadCheckpoint:
+        """Write all pending rows, or raise RefusedRow. Returns the checkpoint after the batch."""
+        idle_rounds = 0
+        state.drop_expired(now_ms)
+        while pending := len(state.pending):
+            if idle_rounds == IDLE_ROUNDS_MAX:
+                raise errors.UnavailableError(
+                    f"{idle_rounds} attempts have failed: the keys or the clocks keep changing"
+                )
+            revisions = self._retried(self._revisions)
+            sent = self._next_round(state, batch, now_ms)
+            reached = replace(self._with_settled(reached, state), round=sent, revisions=revisions)
+            self._journal.write(reached)
+            self._resolve(state, self._send(state, sent, is_retry=False), reached)
+            now_ms = self._now_ms()
+            state.drop_expired(now_ms)
+            idle_rounds = idle_rounds + 1 if len(state.pending) == pending else 0
+        if state.refused:
+            self._journal.write(replace(self._with_settled(reached, state), round=None))
+            raise RefusedRow(state.describe_refusal(self._unit))
+        self.rows = reached.rows + batch.rows
+        self._on_progress()
+        return replace(reached, rows=self.rows, digest=batch.digest, settled=(), round=None)
 
-    def _settle_existing(self, rows: Sequence[Row], sent_ms: int, outcome: _Outcome) -> list[tuple[Row, Put]]:
-        """Decide about the rows that were not written because their keys exist. Returns the writes that extend some."""
-        extensions = []
-        if self._on_conflict is OnConflict.SKIP:
-            outcome.skipped += len(rows)
-        elif self._on_conflict is OnConflict.REFUSE and rows:
-            entries = self._retried(lambda: read_entries(self._table, rows, self._attempt_ms))
-            for row, entry in zip(rows, entries, strict=True):
-                expiring = row if row.persist or row.ends_ms(sent_ms) else replace(row, ttl_ms=self._default_ttl_ms)
-                if entry is None or not self._is_same(entry.value, row.value):
-                    outcome.refused.append((row, "its key has a different value in the table; --replace overwrites it"))
-                elif extension := extension_of(expiring, entry, sent_ms, self._now_ms()):
-                    extensions.append((row, extension))
-                elif outlives(entry, expiring, sent_ms):
-                    outcome.outliving += 1
-        return extensions
+    def _with_settled(self, reached: LoadCheckpoint, state: BatchState) -> LoadCheckpoint:
+        return replace(reached, gateways=self._gateways, settled=fingerprints(state.settled_rows()))
 
-    def _pending_writes(self, rows: Sequence[Row], reached: LoadCheckpoint) -> list[tuple[Row, Put]]:
-        """The writes that are still to be done, after the cluster may have forgotten the request ids of this batch."""
-        now_ms = self._now_ms()
-        due = []
-        entries = self._retried(lambda: read_entries(self._table, rows, self._attempt_ms, head_only=True))
-        reached = _comparable(reached, self._retried(self._revisions))
-        for row, entry in zip(rows, entries, strict=True):
-            put = late_put_of(row, entry, reached, now_ms, self._on_conflict)
-            if put is not None:
-                due.append((row, put))
-        return due
+    def _next_round(self, state: BatchState, batch: SentBatch, now_ms: int) -> Round:
+        layout = self._layout or self._retried(partial(read_layout, self._calls, self._attempt_ms))
+        assert self._calls.ids is not None
+        return Round(
+            batch=batch,
+            positions=state.pending_positions(),
+            versions=list(state.pending.values()),
+            replaces=self._rules.on_conflict is OnConflict.REPLACE,
+            commit_rows=state.commit_rows,
+            request_prefix=self._calls.ids.new(),
+            sent_ms=now_ms,
+            sends_times=any(map(operator.attrgetter("expire_time_ms"), state.rows)) and self._can_set_times,
+            table_id=layout.table_id,
+            shards=layout.shards,
+        )
+
+    @cached_property
+    def _can_set_times(self) -> bool:
+        return self._retried(partial(can_set_times, self._calls, self._attempt_ms))
+
+    def _send(self, state: BatchState, sent: Round, *, is_retry: bool) -> Unclear:
+        """Return when each commit of the round has an outcome. Their content depends only on `sent` and the rows."""
+        rows = {row.key: row for row in map(state.rows.__getitem__, sent.positions)}
+        versions = dict(zip(rows, sent.versions, strict=True))
+
+        def txn_of(keys: Keys) -> Txn:
+            txn = Txn()
+            add_compare = txn.compares.add
+            add_step = txn.success.add
+            for key in keys:
+                row = rows[key]
+                if (version := versions[key]) is not None:
+                    add_compare(key=key, target=Compare.VERSION, version=version)
+                sent.expiry_of(row).set_put(add_step(), key, row.value)
+            return txn
+
+        sizes = {key: 2 * len(key) + len(row.value) for key, row in rows.items()}
+        writer = BatchWriter(self._calls, self._attempt_ms, limits=BatchLimits(rows=sent.commit_rows), bisects=False)
+        resume = Resume(sent.request_prefix, Layout(sent.table_id, sent.shards))
+        outcomes: dict[bytes, Outcome] = {}  # by first key
+        attempts = 0
+
+        def attempt() -> None:
+            nonlocal attempts
+            attempts += 1
+            for outcome in writer.write(list(rows), txn_of, sizes.__getitem__, resume):
+                outcomes.setdefault(outcome.keys[0], outcome)
+
+        self._retried(attempt, progress=outcomes.__len__)
+        self._layout = writer.layout if writer.layout.table_id else None
+        return state.apply(outcomes.values(), is_retry=is_retry or attempts > 1)
+
+    def _resolve(self, state: BatchState, unclear: Unclear, sent: LoadCheckpoint) -> None:
+        for key, entry in self._entries(unclear.conflicting):
+            state.resolve_conflict(key, entry)
+        for key, entry in self._entries(unclear.doubtful):
+            state.resolve_doubt(key, entry, sent)
+
+    def _entries(self, keys: Sequence[bytes]) -> Iterator[tuple[bytes, Entry | None]]:
+        head_only = self._rules.on_conflict is not OnConflict.REFUSE
+        for start in range(0, len(keys), READ_KEYS_MAX):
+            part = keys[start : start + READ_KEYS_MAX]
+            read = partial(self._calls.get_many, part, lambda: self._attempt_ms, head_only=head_only)
+            yield from zip(part, self._retried(read), strict=True)
 
     def _revisions(self) -> Mapping[str, int]:
         """The current revision of each shard. A page of a scan includes them, even if its range is empty."""
         scan = self._table.scan(start=b"\xff" * KEY_BYTES_MAX, keys_only=True, limit=1, timeout_ms=self._attempt_ms)
         return dict(next(scan.pages()).revisions)
 
-    def _retried(self, ask: Callable[[], T]) -> T:
+    def _retried(self, ask: Callable[[], T], progress: Callable[[], int] = lambda: 0) -> T:
+        """Retry after errors that may pass, until `progress` has stayed the same for the load's timeout."""
+        stuck_at: int | None = None
+        deadline_s = 0.0
+        retries = 0
         while True:
             try:
                 answer = ask()
             except _PASSING as error:
-                self._back_off(error)
+                if progress() != stuck_at:
+                    stuck_at = progress()
+                    deadline_s = time.monotonic() + self._timeout_s
+                    retries = 0
+                pause_s = backoff(retries, PAUSE_S, PAUSE_S_MAX)
+                if time.monotonic() + pause_s >= deadline_s:
+                    raise
+                self.waits_for = str(error)
+                self._on_progress()
+                time.sleep(pause_s)
+                retries += 1
             else:
-                self._progressed()
+                self.waits_for = ""
                 return answer
-
-    def _progressed(self) -> None:
-        self._stuck_since_s = None
-        self._retries = 0
-        self.waits_for = ""
-
-    def _back_off(self, why: errors.FlottaError) -> None:
-        """Pause before another attempt. Raises `why` if there has been no progress for too long."""
-        now_s = time.monotonic()
-        if self._stuck_since_s is None:
-            self._stuck_since_s = now_s
-        pause_s = backoff(self._retries, PAUSE_S, PAUSE_S_MAX)
-        if now_s - self._stuck_since_s + pause_s >= self._timeout_s:
-            raise why
-        self.waits_for = str(why)
-        self._on_progress()
-        time.sleep(pause_s)
-        self._retries += 1
-
-
-def read_entries(table: Table, rows: Sequence[Row], timeout_ms: int, *, head_only: bool = False) -> list[Entry | None]:
-    """What the table has under the key of each row."""
-    gets = [Get(row.key, head_only=head_only) for row in rows]
-    entries: list[Entry | None] = []
-    for row, result in zip(rows, table.batch(gets, return_errors=True, timeout_ms=timeout_ms), strict=True):
-        if isinstance(result, errors.InvalidArgumentError):  # the values do not fit into one response
-            entries.append(table.get(row.key, head_only=head_only, timeout_ms=timeout_ms))
-        elif isinstance(result, errors.FlottaError):
-            raise result
-        else:
-            entries.append(result if isinstance(result, Entry) else None)
-    return entries
-
-
-def _new_load_id() -> str:
-    return secrets.token_hex(8)
-
-
-def _comparable(reached: LoadCheckpoint, now: Mapping[str, int]) -> LoadCheckpoint:
-    """The batch without its revisions if the table has other shards `now`: they can be compared only within a shard."""
-    return reached if now.keys() == reached.revisions.keys() else replace(reached, revisions={})

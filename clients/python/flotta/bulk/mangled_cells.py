@@ -21,9 +21,16 @@ _WHOLE = re.compile(r"\s*(\d{1,19})(?:[.,]0{1,2})?\s*", re.ASCII)  # three zeros
 
 def is_mangled(text: str) -> bool:
     """Whether a spreadsheet may have put this text in place of another."""
-    if "+" not in text and not text.startswith("#"):  # the usual case, decided without the slow patterns
-        return False
-    return bool(_ROUNDED.fullmatch(text) or _FAILED.fullmatch(text))
+    return _may_be_mangled(text) and bool(_ROUNDED.fullmatch(text) or _FAILED.fullmatch(text))
+
+
+def mangled_cells(cells: Sequence[str]) -> list[str]:
+    return list(filter(is_mangled, cells)) if _may_be_mangled("".join(cells)) else []
+
+
+def _may_be_mangled(text: str) -> bool:
+    """Decides the usual case without the slow patterns."""
+    return "+" in text or "#" in text
 
 
 def is_total(cells: Sequence[str]) -> bool:

@@ -1,8 +1,7 @@
-"""Decides which rows are sent in which batches under which request ids, and which rows of an interrupted batch are
-still to be written.
+"""Divides the rows of a load into batches, and defines what its journal records. Pure.
 
-Invariants: a batch has one write for each key, from the row that `wanted` chooses. Until the cluster may have
-forgotten the first ids of a batch, a retried row has the same id and the same content.
+A batch is written in rounds. A round is a set of commits that the journal describes completely, so that another process
+can retry them under the same request ids.
 """
 
 from __future__ import annotations
@@ -10,17 +9,21 @@ from __future__ import annotations
 import enum
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Final
 
-from flotta_cluster.requests.request_limits import TTL_MS_MAX
+from flotta_cluster.hashing import shard_name, table_key_hash
+from flotta_cluster.requests.request_limits import EXPIRE_AT_MS_MAX, TTL_MS_MAX
 
-from flotta._core.arguments import as_ttl
+from flotta._core.expiry import NEVER, TABLE_DEFAULT, Expiry
 from flotta.bulk.rows import Row
-from flotta.models import Duration, Entry, Put
+from flotta.models import Entry
 
-LOAD_BATCH_ROWS_MAX = 1_000
-BYTES_MAX = 4 << 20  # of a batch with several rows
-SAME_EXPIRY_MS = 60_000  # a write sends a TTL, so its delay moves the expiry time
+LOAD_BATCH_ROWS_MAX: Final = 10_000
+FIRST_BATCH_ROWS_MAX: Final = 1_000
+"""If the cluster refuses all rows, it takes a commit for each row of this batch to find that out."""
+BYTES_MAX: Final = 4 << 20  # a batch ends with the row that reaches this
 
 
 class OnConflict(enum.Enum):
@@ -31,28 +34,69 @@ class OnConflict(enum.Enum):
     REPLACE = enum.auto()
 
 
-@dataclass(frozen=True, slots=True)
-class LoadCheckpoint:
-    """How far a load has come, and which batch may have been under way."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SentBatch:
+    """A batch that has been begun."""
 
-    load: str
-    """The id of this load, a part of each request id."""
-    gateways: tuple[str, ...]
+    rows: int
+    digest: str
+    """Of the file's rows up to the end of the batch."""
+    began_ms: int
+    """By this machine's clock. The TTLs of its rows count from then."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Round:
+    """The commits for some rows of a batch."""
+
+    batch: SentBatch
+    positions: Sequence[int]
+    """Of the rows, in the batch."""
+    versions: Sequence[int | None]
+    """For each of them, the version that its key must have. 0: it must be absent. None: any."""
+    replaces: bool
+    commit_rows: int
+    request_prefix: str
+    sent_ms: int
+    sends_times: bool
+    """Whether the cluster takes expiry times. Otherwise they are sent as TTLs."""
+    table_id: str
+    shards: int
+
+    def expiry_of(self, row: Row) -> Expiry:
+        if not row.ttl_ms and not row.expire_time_ms:
+            return NEVER if row.persist else TABLE_DEFAULT
+        if self.sends_times and 0 < row.expire_time_ms <= EXPIRE_AT_MS_MAX:
+            return Expiry(at_ms=row.expire_time_ms)
+        return Expiry(ttl_ms=min(row.ends_ms(self.batch.began_ms) - self.sent_ms, TTL_MS_MAX))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LoadCheckpoint:
+    """How far a load has come, and which commits may have been under way."""
+
+    gateways: Sequence[str]
+    if_absent: bool
     rows: int
     """Rows from the beginning that are done."""
     digest: str
     """A digest of these rows."""
-    batch_rows: int = 0
-    """The size of the batch after them, which may have been sent; 0: there is none."""
-    sent_ms: int = 0
-    """When that batch was sent first, by this machine's clock."""
+    settled: Sequence[str] = ()
+    """The fingerprints of the rows of the next batch that are done. They hold after other rows were corrected."""
+    round: Round | None = None
+    """The round of the next batch that may have been sent."""
     revisions: Mapping[str, int] = field(default_factory=dict)
-    """The revision of each shard just before."""
-    if_absent: bool = False
-    """Whether the load leaves existing keys as they are."""
-    written: Mapping[str, str] = field(default_factory=dict)
-    """The rows of the next batch that were written before the cluster refused another row of it. They are not sent
-    again. Maps the fingerprint of a key to that of its row's content."""
+    """The revision of each shard just before the last round."""
+
+    def is_written_since(self, entry: Entry) -> bool:
+        """Whether the entry is newer than the start of the round. A key's versions keep increasing through splits and
+        merges, so the shard that had the key then decides, whichever has it now."""
+        assert self.round is not None
+        revision = max(self.revisions.values())  # if the round began while some shards had split or merged already
+        if len(self.revisions) == self.round.shards:
+            index = table_key_hash(self.round.table_id, entry.key) % self.round.shards
+            revision = self.revisions.get(shard_name(self.round.table_id, index), revision)
+        return entry.version > revision
 
 
 class RowDigest:
@@ -60,121 +104,55 @@ class RowDigest:
 
     def __init__(self) -> None:
         self.rows = 0
-        self._digest = hashlib.blake2b(digest_size=16)
+        self._digest = hashlib.sha256()
 
-    def add(self, row: Row) -> None:
-        self.rows += 1
-        self._digest.update(content(row))
+    def add(self, rows: Sequence[Row]) -> None:
+        self.rows += len(rows)
+        self._digest.update(b"".join(_contents(rows)))
 
     @property
     def digest(self) -> str:
         return self._digest.hexdigest()
 
 
-def content(row: Row) -> bytes:
-    """The content of a row in bytes. Two rows have the same bytes only if they are equal, apart from `persist`:
-    the journals of 0.10.0 have digests without it."""
-    numbers = f"{len(row.key)} {len(row.value)} {row.ttl_ms} {row.expire_time_ms} "
-    return numbers.encode("ascii") + row.key + row.value
+def fingerprints(rows: Iterable[Row]) -> list[str]:
+    return [hashlib.blake2b(content, digest_size=12).hexdigest() for content in _contents(rows)]
 
 
-def fingerprint(data: bytes) -> str:
-    return hashlib.blake2b(data, digest_size=12).hexdigest()
+def _contents(rows: Iterable[Row]) -> list[bytes]:
+    """Two rows have the same bytes only if they are equal, wherever they are in the file."""
+    return [
+        b"%d %d %d %d %d %b%b" % (len(key), len(value), ttl_ms, expire_time_ms, persist, key, value)
+        for _, key, value, ttl_ms, expire_time_ms, persist, _ in rows
+    ]
 
 
-def is_written(row: Row, reached: LoadCheckpoint) -> bool:
-    """Whether an earlier attempt at the batch has stored exactly this row."""
-    if not reached.written:
-        return False
-    return reached.written.get(fingerprint(row.key)) == fingerprint(content(row))
+def batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    """The rows in batches. A row is not read before its batch is requested."""
+    remaining = iter(rows)
+    rows_max = min(FIRST_BATCH_ROWS_MAX, LOAD_BATCH_ROWS_MAX)
+    while True:
+        batch = []
+        size = 0
+        for row in islice(remaining, rows_max):
+            batch.append(row)
+            size += len(row.key) + len(row.value)
+            if size >= BYTES_MAX:
+                break
+        if not batch:
+            return
+        yield batch
+        rows_max = LOAD_BATCH_ROWS_MAX
 
 
-def after_refusal(reached: LoadCheckpoint, written: Iterable[Row], load: str) -> LoadCheckpoint:
-    """The checkpoint after every row of a batch was either written or refused. The cluster remembers a refusal under
-    its request id, so the next attempt is a new batch, under the new id `load`."""
-    fingerprints = {fingerprint(row.key): fingerprint(content(row)) for row in written}
-    return replace(reached, load=load, batch_rows=0, sent_ms=0, written={**reached.written, **fingerprints})
-
-
-def batches(rows: Iterable[Row], first_rows: int = 0) -> Iterator[list[Row]]:
-    """The rows in batches. `first_rows` is the size of the first batch if it was sent before."""
-    made: list[Row] = []
-    size = 0
-    most = first_rows or LOAD_BATCH_ROWS_MAX
-    for row in rows:
-        adds = len(row.key) + len(row.value)
-        if made and (len(made) >= most or (size + adds > BYTES_MAX and not first_rows)):
-            yield made
-            made = []
-            size = 0
-            most = LOAD_BATCH_ROWS_MAX
-            first_rows = 0
-        made.append(row)
-        size += adds
-    if made:
-        yield made
-
-
-def wanted(batch: Sequence[Row], now_ms: int, *, if_absent: bool = False) -> list[Row]:
-    """The last row of each key, unless it has expired. With `if_absent` the first that has not, as across batches."""
-    chosen: dict[bytes, Row] = {}
-    for row in batch:
-        has_expired = 0 < row.ends_ms(now_ms) <= now_ms
-        if has_expired and not if_absent:
-            chosen.pop(row.key, None)
-        elif not has_expired and not (if_absent and row.key in chosen):
-            chosen[row.key] = row
-    return list(chosen.values())
-
-
-def put_of(row: Row, reached: LoadCheckpoint, on_conflict: OnConflict) -> Put:
-    """The write for a row, as it is sent first, and again while the cluster remembers its request id."""
-    request_id = f"load:{reached.load}:{reached.rows}:{fingerprint(content(row))}"
-    if on_conflict is OnConflict.REFUSE:  # a load may be resumed with --replace, which makes this another write
-        request_id += ":new"
-    if_version = None if on_conflict is OnConflict.REPLACE else 0
-    ttl_ms = _ttl_ms(row, reached.sent_ms, reached.sent_ms)
-    return Put(row.key, row.value, ttl_ms, if_version=if_version, request_id=request_id, persist=row.persist)
-
-
-def late_put_of(
-    row: Row, entry: Entry | None, reached: LoadCheckpoint, now_ms: int, on_conflict: OnConflict
-) -> Put | None:
-    """The write for a row whose request id the cluster may have forgotten. `entry` is what is under the key now.
-
-    None: there is nothing to write, because the key was written since the batch began, or the row has expired. A key
-    that was deleted since then is written again. If the number of shards has changed since then, a row may also
-    replace a newer value. `if_version` makes the write exactly-once: any other write before it changes the version.
-    """
-    if 0 < row.ends_ms(reached.sent_ms) <= now_ms:
-        return None
-    if entry is not None and entry.version > reached.revisions.get(entry.shard_id, entry.version):
-        return None
-    first = put_of(row, reached, on_conflict)
-    return Put(
-        row.key,
-        row.value,
-        _ttl_ms(row, reached.sent_ms, now_ms),
-        if_version=0 if entry is None or on_conflict is not OnConflict.REPLACE else entry.version,
-        request_id=f"{first.request_id}:{now_ms}",
-        persist=row.persist,
-    )
-
-
-def extension_of(row: Row, entry: Entry, sent_ms: int, now_ms: int) -> Put | None:
-    """The write that lets an entry with the row's value live as long as the row. None: it does already."""
-    ends_ms = row.ends_ms(sent_ms)
-    if not entry.expire_time_ms or 0 < ends_ms <= max(entry.expire_time_ms, now_ms):
-        return None
-    return Put(row.key, row.value, _ttl_ms(row, sent_ms, now_ms), if_version=entry.version, persist=row.persist)
-
-
-def outlives(entry: Entry, row: Row, sent_ms: int) -> bool:
-    """Whether the entry expires clearly later than the row would."""
-    ends_ms = row.ends_ms(sent_ms)
-    return bool(ends_ms) and (not entry.expire_time_ms or entry.expire_time_ms > ends_ms + SAME_EXPIRY_MS)
-
-
-def _ttl_ms(row: Row, sent_ms: int, now_ms: int) -> Duration | None:
-    ends_ms = row.ends_ms(sent_ms)
-    return as_ttl(min(ends_ms - now_ms, TTL_MS_MAX)) if ends_ms else None
+def wanted(batch: Sequence[Row], now_ms: int, *, if_absent: bool = False) -> dict[bytes, int]:
+    """The position of each key's last row, unless it has expired. With `if_absent` that of the first one that has not,
+    as across batches."""
+    chosen: dict[bytes, int] = {}
+    for position, row in enumerate(batch):
+        if 0 < row.expire_time_ms <= now_ms:
+            if not if_absent:
+                chosen.pop(row.key, None)
+        elif not (if_absent and row.key in chosen):
+            chosen[row.key] = position
+    return chosen

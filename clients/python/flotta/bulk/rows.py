@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 
@@ -20,8 +20,7 @@ LIKELY_EXPIRY_TIMES_MS = range(10**11, 10**14)
 """The years 1973 to 5138. Any current time in seconds is below this range, and in microseconds above it."""
 
 
-@dataclass(frozen=True, slots=True)
-class Row:
+class Row(NamedTuple):
     """The content of a row, and the number of the line where it begins."""
 
     line: int
@@ -87,7 +86,7 @@ def checked_row(fields: Mapping[str, object], line: int, *, is_csv: bool) -> Row
     warnings = [*key_warnings(key), *expiry_warnings(row.ttl_ms, is_csv=is_csv)]
     if is_csv:
         warnings += cell_warnings(key, value, _text(fields, "ttl_ms") or _text(fields, "expire_time_ms"))
-    return replace(row, warnings=tuple(warnings)) if warnings else row
+    return row._replace(warnings=tuple(warnings)) if warnings else row
 
 
 def _text(fields: Mapping[str, object], name: str) -> str:

@@ -22,6 +22,7 @@ BLOCK_CHARS: Final = 1 << 18
 COMMENT: Final = re.compile(r"(#|//)(?:\s|\Z)")
 """The start of a line that is probably a comment. `#1` and `#ff0000` are ordinary cells."""
 SEPARATOR_LINE: Final = re.compile(r'"?sep=(.)"?[,;\t]*\r?\n?')  # Excel's own first line
+_UNQUOTED_CHARS: Final = 1 << 13  # at once; the search for the end of a record stops after the block that has it
 _DEPTH_CHANGES = bytes.maketrans(b"{}", b"\x01\xff")
 _NOT_BRACES = bytes(byte for byte in range(256) if byte not in b"{}")
 
@@ -39,8 +40,8 @@ class Unquoted:
         self._open_escape = ""
 
     def blocks(self, text: str) -> Iterator[str]:
-        for start in range(0, len(text), BLOCK_CHARS):
-            block = self._open_escape + text[start : start + BLOCK_CHARS]
+        for start in range(0, len(text), _UNQUOTED_CHARS):
+            block = self._open_escape + text[start : start + _UNQUOTED_CHARS]
             if self._has_escapes:
                 block = block.replace("\\\\", "").replace('\\"', "")
                 self._open_escape = "\\" if block.endswith("\\") else ""
@@ -81,6 +82,10 @@ class Dialect:
     no_quotes: bool = False
     comment: str = ""
     """The start of the lines that are omitted."""
+
+
+def quoted_cell(text: str) -> str:
+    return '"' + text.replace('"', '""') + '"'
 
 
 def sniff_separator(lines: Sequence[str], separators: str = SEPARATORS) -> str:

@@ -17,6 +17,7 @@ from flotta.bulk.splitting import BLOCK_CHARS, escaped_size
 
 LINE_BYTES_MAX = 33 << 20
 """Enough for the largest value with every byte escaped. An escape such as \\u0000 counts as two bytes."""
+READ_CHARS = 1 << 14  # at once; the error for undecodable text can name only the first of these lines
 _MARKS = (  # UTF-32 first, because its mark begins with that of UTF-16
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
@@ -58,20 +59,30 @@ class TextSource:
 
     def lines(self) -> Iterator[tuple[int, str]]:
         """Each line with its number and its line end."""
-        peeked = io.StringIO(self._peeked, newline="").readlines()
-        rest = self._whole_lines(peeked.pop() if peeked else "")  # `peek` may have stopped inside a line
-        for line in chain(peeked, rest):
-            if not line.isascii():
-                self._reject_unknown_bytes(line)
-            yield self._line, line
-            self._line += 1
+        return enumerate(chain.from_iterable(self._blocks_of_lines()), start=1)
 
-    def _whole_lines(self, begin: str) -> Iterator[str]:
-        block = begin or self._decode(self._text.readline, BLOCK_CHARS)
-        while block:
-            line, following = (block, "") if block.endswith("\n") else self._complete(block)
-            yield line
-            block = following or self._decode(self._text.readline, BLOCK_CHARS)
+    def _blocks_of_lines(self) -> Iterator[list[str]]:
+        begin = self._peeked
+        is_at_end = False
+        while not is_at_end:
+            text = self._decode(self._text.read, READ_CHARS)
+            is_at_end = len(text) < READ_CHARS
+            lines = io.StringIO(begin + text, newline="").readlines()
+            unfinished = "" if is_at_end else lines.pop()
+            yield self._checked(lines)
+            if unfinished:
+                line, begin = self._complete(unfinished)
+                yield self._checked([line])
+
+    def _checked(self, lines: list[str]) -> list[str]:
+        """The next lines, which are counted. BadInput if one has an invalid byte."""
+        end = self._line + len(lines)
+        if _has_unknown_byte("".join(lines)):
+            for line in lines:
+                self._reject_unknown_bytes(line)
+                self._line += 1
+        self._line = end
+        return lines
 
     def _complete(self, block: str) -> tuple[str, str]:
         """The line that starts with `block`, and what had to be read of the next one."""
@@ -92,7 +103,7 @@ class TextSource:
         """About this many characters; none at the end."""
         text = self._peeked + self._decode(self._text.read, chars)
         self._peeked = ""
-        if not text.isascii():
+        if _has_unknown_byte(text):
             self._reject_unknown_bytes(text)
         self._line += text.count("\n")
         return text
@@ -129,6 +140,10 @@ def text_source(file: io.BufferedReader, otherwise: str = "utf-8") -> Iterator[T
     finally:
         if not file.closed:
             text.detach()  # otherwise this would close the caller's file
+
+
+def _has_unknown_byte(text: str) -> bool:
+    return not text.isascii() and bool(_UNKNOWN_BYTE.search(text))
 
 
 def _name(encoding: str) -> str:

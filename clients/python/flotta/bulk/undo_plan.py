@@ -17,11 +17,10 @@ from flotta_cluster.hashing import has_tags
 from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.requests.request_limits import TTL_MS_MAX
 
-from flotta._core.arguments import as_ttl
-from flotta.models import Delete, Entry, Put
+from flotta.models import Delete, Entry
 
 EXPIRY_SLACK_MS: Final = 60_000
-"""The put sends a TTL, so the expiry time of a reverted row is off by the latency of that request."""
+"""A cluster that takes no expiry times gets a TTL, which moves the row's expiry by the latency of that request."""
 
 
 class Verdict(enum.StrEnum):
@@ -52,11 +51,15 @@ class KeyRows(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Restore(Put):
-    """A put that also gives the row its earlier creation time."""
+class Restore:
+    """A conditional write of a row as it was. `ttl_ms` is what is left until `expire_time_ms`; 0: it never expires."""
 
     key: bytes
-    create_time_ms: int = 0
+    value: bytes
+    if_version: int
+    expire_time_ms: int = 0
+    ttl_ms: int = 0
+    create_time_ms: int = 0  # 0: the live row has the right one
 
 
 class Revert(NamedTuple):
@@ -138,15 +141,13 @@ def check_earlier_copy(revert: Revert, after: Entry | None, before_ms: int) -> R
     return Verdict.COPY_MODIFIED if after.update_time_ms < before_ms else revert
 
 
-def request_for(revert: Revert, now_ms: int) -> Put | Delete | None:
+def request_for(revert: Revert, now_ms: int) -> Restore | Delete | None:
     """None if the key is absent and should stay so, because its earlier row has expired by now."""
     key, target, if_version, create_time_ms = revert
     if target is None or 0 < target.expire_time_ms <= now_ms:
         return Delete(key, if_version) if if_version else None
-    ttl_ms = as_ttl(min(target.expire_time_ms - now_ms, TTL_MS_MAX)) if target.expire_time_ms else None
-    if create_time_ms:
-        return Restore(key, target.value, ttl_ms, if_version, create_time_ms=create_time_ms)
-    return Put(key, target.value, ttl_ms, if_version, persist=ttl_ms is None)
+    ttl_ms = min(target.expire_time_ms - now_ms, TTL_MS_MAX) if target.expire_time_ms else 0
+    return Restore(key, target.value, if_version, target.expire_time_ms, ttl_ms, create_time_ms)
 
 
 def was_deleted(rows: KeyRows) -> bool:

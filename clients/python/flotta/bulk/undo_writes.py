@@ -1,57 +1,48 @@
-"""Sends the writes of `flotta table undo` to the live table.
-
-A put cannot set a creation time, so a row that needs one is written by a conditional commit. Rows of one shard share a
-commit, and one that fails is divided until the row that has caused it is alone.
-"""
+"""Sends the writes of `flotta table undo` to the live table, as conditional commits of many rows."""
 
 from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from functools import cached_property, partial
 from typing import Final
 
 from flotta_cluster.error_info import ErrorReason
-from flotta_cluster.hashing import table_of
-from flotta_proto.flotta.txn_pb2 import CommitRequest, CommitResponse, Compare, GetStep, RestoreStep, Step, Txn
-from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_cluster.requests.request_limits import EXPIRE_AT_MS_MAX
+from flotta_proto.flotta.txn_pb2 import CommitRequest, Compare, GetStep, RestoreStep, Step, Txn
 
 from flotta._core import arguments
+from flotta._core.batch_plan import Keys, Result
+from flotta._core.expiry import Expiry
 from flotta._core.messages import raise_unless_ok
 from flotta._core.requests.retries import nothing_written
-from flotta._core.rewrite_plan import Edit, Placement
 from flotta._sync.client import Client
-from flotta._sync.commits.transactions import COMMIT, answer_to, until_known
+from flotta._sync.commits.batch_writer import BatchWriter
+from flotta._sync.commits.transactions import COMMIT, until_known
 from flotta._sync.tables import calls_of_table
+from flotta.bulk.probes import can_set_times
 from flotta.bulk.undo_plan import Restore
-from flotta.errors import DuplicateError, FlottaError, InvalidArgumentError, VersionMismatchError
-from flotta.models import Delete, Entry, Put
+from flotta.errors import FlottaError, VersionMismatchError
+from flotta.models import Delete
 
-_ROW_ERRORS: Final = (DuplicateError, InvalidArgumentError, VersionMismatchError)
 _DRIFT_MS_MAX: Final = 50
 _CLOCK_READS_MAX: Final = 2
-_PROBE: Final = Txn(failure=[Step(restore=RestoreStep(key=b"probe", create_time_ms=1))])
-"""It has no compares, so its step never runs."""
+_Requests = dict[bytes, Restore | Delete]
+_Results = dict[bytes, int | FlottaError | None]
 
 
 class UndoWriter:
-    """The `LiveTable` of a client. Without `keeps_creation_times`, it sends each `Restore` as a plain put."""
+    """The `LiveTable` of a client."""
 
     def __init__(self, client: Client, name: str) -> None:
-        self._table = client.table(name)
-        self._calls = calls_of_table(self._table)
-        self._placement = Placement()
-        self.keeps_creation_times = True
+        self._calls = calls_of_table(client.table(name))
+        self._writer = BatchWriter(self._calls, None)
 
-    def can_keep_creation_times(self) -> bool:
-        """False if the cluster runs 0.10.0, or its upgrade is not finished."""
-        with nothing_written():
-            response = self._send(_PROBE)
-            is_unknown_step = response.status.code == Status.INVALID_ARGUMENT  # 0.10.0 has no code for that
-            if is_unknown_step or response.status.info.reason == ErrorReason.UPGRADE_REQUIRED:
-                return False
-            raise_unless_ok(response.status)
-        return True
+    @cached_property
+    def keeps_times(self) -> bool:
+        """If not, rows that come back get a new creation time, and their expiry is sent as a TTL."""
+        return can_set_times(self._calls)
 
     def time_ms(self, key: bytes) -> int:
         """The shard's time when a request that is sent now arrives. Only a request with an id gets it."""
@@ -68,57 +59,67 @@ class UndoWriter:
                 break
         return int(response.time_ms) + min(took_ms, _DRIFT_MS_MAX)
 
-    def batch(self, requests: Sequence[Put | Delete]) -> Sequence[object]:
-        """Other writes go first, because they may free unique values."""
-        restores: dict[bytes, Restore] = {}
-        others: list[Put | Delete] = []
-        for request in requests:
-            if not isinstance(request, Restore):
-                others.append(request)
-            elif self.keeps_creation_times:
-                restores[request.key] = request
+    def batch(self, requests: Sequence[Restore | Delete]) -> Sequence[object]:
+        """An error that is not about one row goes to all unfinished rows."""
+        results: _Results = {}
+        # Rows that come back go last, because the others may free unique values.
+        ordered = sorted(requests, key=lambda request: request.if_version == 0)
+        pending: _Requests = {arguments.one_key(request.key): request for request in ordered}
+        try:
+            while pending:
+                pending = self._write(pending, results)
+        except FlottaError as error:
+            results = dict.fromkeys(pending, error) | results
+        return [results[arguments.one_key(request.key)] for request in requests]
+
+    def _write(self, requests: _Requests, results: _Results) -> _Requests:
+        """Returns the requests that are left."""
+        left: _Requests = {}
+        txn_of = partial(_txn_of, requests, self.keeps_times)
+        conflicting: list[bytes] = []
+        for outcome in self._writer.write(list(requests), txn_of, lambda key: _size_of(key, requests[key])):
+            key = outcome.keys[0]
+            if outcome.result is Result.COMMITTED:
+                results |= dict.fromkeys(outcome.keys, outcome.response.version)
+            elif outcome.result is Result.CONFLICT:
+                conflicting += outcome.keys
+            elif outcome.error is None or outcome.error.reason != ErrorReason.EXPIRY_PASSED:
+                results[key] = outcome.error
+            elif requests[key].if_version:
+                left[key] = Delete(key, requests[key].if_version)
             else:
-                persist = request.ttl_ms is None
-                others.append(Put(request.key, request.value, request.ttl_ms, request.if_version, persist=persist))
-        responses = self._table.batch(others, return_errors=True) if others else ()
-        by_key: dict[object, object] = {other.key: response for other, response in zip(others, responses, strict=True)}
-        by_key.update(self._restore(restores).items())
-        return [by_key[request.key] for request in requests]
+                results[key] = None
+        for key, entry in zip(
+            conflicting, self._calls.get_many(conflicting, lambda: None, head_only=True), strict=True
+        ):
+            request = requests[key]
+            if request.if_version == (0 if entry is None else entry.version):
+                left[key] = request
+            elif entry is None and isinstance(request, Delete):
+                results[key] = None
+            else:
+                results[key] = VersionMismatchError("the row has changed")
+        return left
 
-    def _restore(self, restores: dict[bytes, Restore]) -> dict[bytes, int | FlottaError]:
-        """Each row's new version, or its error. An error that is not about one row goes to all unfinished rows."""
-        results: dict[bytes, int | FlottaError] = {}
-        edits = [Edit(Entry(key, b"", 0, 0, 0, 0), restore.value) for key, restore in restores.items()]
-        pending = self._placement.group(edits)
-        while pending:
-            group = pending.pop()
-            keys = [edit.stored.key for edit in group]
-            try:
-                results |= dict.fromkeys(keys, self._commit(restores[key] for key in keys))
-            except _ROW_ERRORS as error:
-                if len(group) == 1:
-                    results[keys[0]] = error
-                else:
-                    pending += self._placement.divide(group)
-            except FlottaError as error:
-                return dict.fromkeys(restores, error) | results
-        return results
 
-    def _commit(self, restores: Iterable[Restore]) -> int:
-        txn = Txn()
-        for restore in restores:
-            txn.compares.add(key=restore.key, target=Compare.VERSION, version=restore.if_version)
-            step = RestoreStep(key=restore.key, value=restore.value, create_time_ms=restore.create_time_ms)
-            step.ttl_ms = arguments.ttl_ms(restore.ttl_ms)
-            txn.success.add(restore=step)
-        response = self._send(txn)
-        raise_unless_ok(response.status)
-        if not response.succeeded:
-            raise VersionMismatchError("the row has changed")
-        return response.version
+def _size_of(key: bytes, request: Restore | Delete) -> int:
+    return 2 * len(key) + (len(request.value) if isinstance(request, Restore) else 0)
 
-    def _send(self, txn: Txn) -> CommitResponse:
-        response = answer_to(self._calls, txn, self._calls.attempts(None))
-        if response.shard_count and response.status.shard_id:
-            self._placement = Placement(table_of(response.status.shard_id), response.shard_count)
-        return response
+
+def _txn_of(requests: _Requests, keeps_times: bool, keys: Keys) -> Txn:
+    txn = Txn()
+    for key in keys:
+        request = requests[key]
+        txn.compares.add(key=key, target=Compare.VERSION, version=request.if_version)
+        if isinstance(request, Delete):
+            txn.success.add().delete.key = key
+            continue
+        sends_time = keeps_times and request.expire_time_ms <= EXPIRE_AT_MS_MAX
+        expiry = Expiry(at_ms=request.expire_time_ms) if sends_time else Expiry(request.ttl_ms)
+        if keeps_times and request.create_time_ms:
+            txn.success.add(restore=RestoreStep(key=key, value=request.value, create_time_ms=request.create_time_ms))
+            if request.expire_time_ms:
+                txn.success.append(expiry.touch_step(key))
+        else:
+            expiry.set_put(txn.success.add(), key, request.value)
+    return txn

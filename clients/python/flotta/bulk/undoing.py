@@ -11,7 +11,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, Protocol
 
-from flotta.bulk.undo_plan import EXPIRY_SLACK_MS, KeyRows, Revert, Verdict, check_earlier_copy, decide, request_for
+from flotta.bulk.undo_plan import (
+    EXPIRY_SLACK_MS,
+    KeyRows,
+    Restore,
+    Revert,
+    Verdict,
+    check_earlier_copy,
+    decide,
+    request_for,
+)
 from flotta.errors import (
     DuplicateError,
     FlottaError,
@@ -19,10 +28,10 @@ from flotta.errors import (
     OutcomeUnknownError,
     VersionMismatchError,
 )
-from flotta.models import Delete, Put
+from flotta.models import Delete
 
-BATCH_ROWS_MAX: Final = 500
-BATCH_BYTES_MAX: Final = 1 << 20  # a larger row is sent alone
+BATCH_ROWS_MAX: Final = 4_000
+BATCH_BYTES_MAX: Final = 4 << 20  # a larger row is sent alone
 RETRY_ROWS_MAX: Final = 10_000
 RETRY_BYTES_MAX: Final = 32 << 20
 RETRY_ROUNDS_MAX: Final = 10  # in a chain of conflicts, a round may free only one value
@@ -31,8 +40,8 @@ RETRY_ROUNDS_MAX: Final = 10  # in a chain of conflicts, a round may free only o
 class LiveTable(Protocol):
     """The interface of the table that an undo changes."""
 
-    def batch(self, requests: Sequence[Put | Delete]) -> Sequence[object]:
-        """As `Table.batch` with `return_errors`."""
+    def batch(self, requests: Sequence[Restore | Delete]) -> Sequence[object]:
+        """For each request, its new version or its error. None: the key is absent, as it should be."""
 
     def time_ms(self, key: bytes) -> int:
         """The time by which the key's shard expires rows. This machine's clock may be wrong."""
@@ -131,7 +140,7 @@ class Undo:
         expiring = next((revert for revert in reverts if revert.expire_time_ms), None)
         now_ms = 0 if expiring is None else self._table.time_ms(expiring.key)
         sent: list[Revert] = []
-        requests: list[Put | Delete] = []
+        requests: list[Restore | Delete] = []
         for revert in reverts:
             request = request_for(revert, now_ms)
             if request is None:
@@ -163,7 +172,7 @@ class Undo:
                 self._report(RowResult(revert.key, Verdict.REFUSED, str(response)))
             case FlottaError():
                 raise response
-            case None:  # there was no row to delete
+            case None:
                 self._report(RowResult(revert.key, Verdict.ALREADY_REVERTED))
             case _:
                 self._report(RowResult(revert.key, revert.verdict))

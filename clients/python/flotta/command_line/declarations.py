@@ -46,6 +46,13 @@ class Argument:
         self.details = details
 
 
+class OptionGroup:
+    """The options that `function` declares. The parameter gets that function's result."""
+
+    def __init__(self, function: Callable[..., object]) -> None:
+        self.function = function
+
+
 class _DescribedArgument(click.Argument):
     """An argument with a help text, which click's own class accepts only since version 8.5."""
 
@@ -62,15 +69,34 @@ class _BoundedInteger(click.IntRange):
 
 def command_settings(function: Callable[..., None]) -> dict[str, Any]:
     """The arguments for a click command or group that runs `function`."""
-    hints = get_type_hints(function, include_extras=True)
-    params = [_parameter(declared, hints[name]) for name, declared in inspect.signature(function).parameters.items()]
+    params, call = _declared(function)
 
     def run(**values: Any) -> None:
         # click gives a tuple for a parameter with several values, even if there are none.
         lists = {name: list(value) or None for name, value in values.items() if isinstance(value, tuple)}
-        function(**values | lists)
+        call(values | lists)
 
     return {"callback": run, "params": params, "help": function.__doc__}
+
+
+def _declared(function: Callable[..., object]) -> tuple[list[click.Parameter], Callable[[dict[str, Any]], object]]:
+    """The function's parameters, and a function that calls it with their values."""
+    hints = get_type_hints(function, include_extras=True)
+    parameters = inspect.signature(function).parameters
+    params = []
+    groups = {}
+    for name, declared in parameters.items():
+        declaration = get_args(hints[name])[-1]
+        if isinstance(declaration, OptionGroup):
+            members, groups[name] = _declared(declaration.function)
+            params += members
+        else:
+            params.append(_parameter(declared, hints[name]))
+
+    def call(values: dict[str, Any]) -> object:
+        return function(**{name: groups[name](values) if name in groups else values[name] for name in parameters})
+
+    return params, call
 
 
 def _parameter(declared: inspect.Parameter, hint: Any) -> click.Parameter:

@@ -71,6 +71,64 @@ _SAMPLE_TIME = datetime(2004, 11, 23, 16, 45, tzinfo=UTC)  # differs from strpti
 _DECLARATION = re.compile(rf"(?P<column>.+?)=(?P<type>{'|'.join(TYPE_NAMES)})(?::(?P<format>.+))?", re.DOTALL)
 
 
+def record_options(
+    key: Key = None,
+    tag: Tag = "",
+    types: Types = None,
+    nulls: Nulls = None,
+    separator: Separator = "",
+    decimal_mark: DecimalMark = "",
+    header_line: HeaderLine = 0,
+    no_quotes: NoQuotes = False,
+    columns: Columns = None,
+    skip_first: SkipFirst = 0,
+    skip_last: SkipLast = 0,
+    zone: Zone = "",
+    keep_empty: KeepEmpty = False,
+    keep_headers: KeepHeaders = False,
+    skip_headers: SkipHeaders = False,
+    comment: Comment = "",
+    unescape: Unescape = False,
+    first_row: FirstRow = 1,
+    expire_from: ExpireFrom = "",
+    ttl: Ttl = None,
+    encoding: Annotated[
+        str,
+        Option("--encoding", metavar="NAME", help="Encoding of a file without a byte order mark, such as cp1252."),
+    ] = "utf-8",
+    as_is: Annotated[
+        bool,
+        Option("--as-is", help="Accept short records, and what looks like a total, a comment or a changed cell."),
+    ] = False,
+) -> RecordOptions:
+    options = RecordOptions(
+        key=parse_names("--key", key),
+        tag=tag,
+        types=parse_types(types or ()),
+        nulls=frozenset(nulls or ()),
+        separator=parse_separator(separator),
+        decimal_mark=parse_decimal_mark(decimal_mark),
+        header_line=header_line,
+        encoding=encoding,
+        as_is=as_is,
+        no_quotes=no_quotes,
+        columns=parse_names("--columns", columns),
+        skip_first=skip_first,
+        skip_last=skip_last,
+        zone=parse_zone(zone),
+        keep_empty=keep_empty,
+        keep_headers=keep_headers,
+        skip_headers=skip_headers,
+        comment=comment,
+        unescape=unescape,
+        first_row=first_row,
+        expire_from=expire_from,
+        ttl_ms=parse_ttl_ms(ttl),
+    )
+    check_combination(options)
+    return options
+
+
 def parse_names(flag: str, text: str | None) -> tuple[str, ...]:
     """A name that contains a comma is quoted as in CSV."""
     if text is None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import json
-from dataclasses import replace
 
 import pytest
 from flotta.bulk import text_lines
@@ -47,6 +46,7 @@ def test_utf_16_without_a_mark_must_be_specified(encoding: str) -> None:
 @pytest.mark.parametrize("block_chars", [1, 2, 3, 4])
 def test_line_may_be_cut_anywhere(line_end: str, block_chars: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(text_lines, "BLOCK_CHARS", block_chars)
+    monkeypatch.setattr(text_lines, "READ_CHARS", block_chars)
     text = line_end.join(["key,value", "a,ä", "", "b,22"])
     assert rows_of(text.encode()) == [Row(2, b"a", "ä".encode()), Row(4, b"b", b"22")]
 
@@ -170,7 +170,7 @@ def test_a_likely_mistake_gets_a_warning_and_is_read_unchanged(text: str, words:
     (row,) = rows_of(text.encode())
     ((_, warning),) = row.warnings
     assert words in warning
-    assert rows_of(text.encode(), as_is=True) == [replace(row, warnings=())]
+    assert rows_of(text.encode(), as_is=True) == [row._replace(warnings=())]
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,7 @@ import pytest
 from flotta import Entry, IndexField, IndexInfo, key
 from flotta.bulk.fields import BadInput
 from flotta.bulk.records import csv_rows, json_records, json_stream
+from flotta.bulk.records.cells import PLAIN_TIMES, time_type_of
 from flotta.bulk.records.index_fit import index_warnings
 from flotta.bulk.records.options import ColumnType, RecordOptions
 from flotta.bulk.records.reading import Records, read_records
@@ -678,6 +679,21 @@ def test_key_survives_a_round_trip(form: str, part: Any) -> None:
     output = io.BytesIO()
     summary = write_records([[Entry(key(part, 1), value.encode(), 1, 0, 0, 0)]], output, form)
     assert load(output.getvalue(), "a,b", **advised_options(summary.warnings)) == {key(part, 1): json.loads(value)}
+
+
+def test_export_checks_each_value_by_itself() -> None:
+    with pytest.raises(BadInput, match="is not a JSON object"):
+        export([b"{}", b'{"a": [{}', b"{}]}", b"{}, {}, {}"], "json")
+
+
+def test_plain_times_are_valid_times_of_their_type() -> None:
+    days = [f"2025-{month:02}-{day:02}" for month in range(14) for day in range(33)]
+    clocks = ["T23:59", " 24:00", "T00:60", "T00:00:60", "T00:00:59.123456789"]
+    times = [f"2025-12-31{clock}{zone}" for clock in clocks for zone in ("", "Z", "-23:59", "+24:00")]
+    for text in days + times:
+        matching = [name for name, pattern in PLAIN_TIMES.items() if pattern.fullmatch(text)]
+        assert "".join(matching) in ("", time_type_of(text)), text
+    assert sum(bool(PLAIN_TIMES["date"].fullmatch(day)) for day in days) == 365
 
 
 def test_csv_export_reports_what_it_cannot_keep() -> None:

@@ -9,6 +9,7 @@ from flotta import DuplicateError, InvalidArgumentError, OutcomeUnknownError, Un
 from flotta.bulk import undo_plan, undoing
 from flotta.bulk.undo_plan import (
     KeyRows,
+    Restore,
     Revert,
     Verdict,
     check_earlier_copy,
@@ -18,7 +19,7 @@ from flotta.bulk.undo_plan import (
     request_for,
 )
 from flotta.bulk.undoing import Undo
-from flotta.models import Delete, Entry, Put
+from flotta.models import Delete, Entry
 
 from tests.unit.client.undo_model import check_seed
 
@@ -43,7 +44,7 @@ def unconditional(revert, now_ms):
 
 def without_ttl(revert, now_ms):
     request = request_for(revert, now_ms)
-    return replace(request, ttl_ms=None) if isinstance(request, Put) else request
+    return replace(request, ttl_ms=0) if isinstance(request, Restore) else request
 
 
 def revives_expired_rows(revert, now_ms):
@@ -145,6 +146,8 @@ def deleted_rows(number, value=b"v"):
 
 @pytest.mark.parametrize(("value_bytes", "held_max"), [(1, 20 + 500), (400_000, 10 + 2)])
 def test_memory_is_bounded_even_if_every_row_conflicts(monkeypatch, value_bytes, held_max):
+    monkeypatch.setattr(undoing, "BATCH_ROWS_MAX", 500)
+    monkeypatch.setattr(undoing, "BATCH_BYTES_MAX", 1 << 20)
     monkeypatch.setattr(undoing, "RETRY_ROWS_MAX", 20)
     monkeypatch.setattr(undoing, "RETRY_BYTES_MAX", 4 << 20)
     results = []

@@ -16,7 +16,6 @@ from unittest import mock
 import pytest
 from flotta import Client, UnavailableError
 from flotta.bulk import journal, plan
-from flotta.bulk.rows import Row
 from flotta.command_line.commands.rows import export
 from flotta_proto.kvdb import gateway_pb2 as gw
 
@@ -32,7 +31,7 @@ ROWS = {b"user:%d" % number: b"v%d\xff" % number for number in range(5)}
 @pytest.fixture
 def gateway() -> Iterator[FakeGateway]:
     with LoopThread() as loop:
-        gateway = loop.run(FakeGateway().start())
+        gateway = loop.run(FakeGateway(knows_commits=True).start())
         for number, (key, value) in enumerate(ROWS.items(), start=1):
             gateway.rows[key] = gw.KeyValue(key=key, value=value, version=number)
         gateway.version, gateway.page_rows = 5, 2
@@ -61,10 +60,6 @@ def test_export_writes_never_if_the_default_ttl_is_unknown(shell: Shell) -> None
         ended = shell.run("export")
     assert [json.loads(line)["expire_time_ms"] for line in ended.stdout.splitlines()] == [0] * len(ROWS)
     assert "default TTL cannot be read" in ended.stderr
-
-
-def test_digest_of_a_row_that_never_expires_is_that_of_earlier_journals() -> None:
-    assert plan.content(Row(1, b"k", b"v", persist=True)) == b"1 1 0 0 kv"
 
 
 def test_pipes(shell: Shell, gateway: FakeGateway) -> None:
@@ -228,10 +223,10 @@ def test_progress_is_reported_however_the_load_fails(
     monkeypatch.setattr(plan, "LOAD_BATCH_ROWS_MAX", 2)
     (shell.folder / "rows.csv").write_text("key,value\na,1\nb,2\nc,3\n")
     busy = gw.Status(code=gw.Status.RATE_LIMITED, message="busy", retry_after_ms=60_000)
-    gateway.script = [None, None, None, None, *[busy] * 100]
+    gateway.commits.script = [None, *[busy] * 100]
     said = shell.run("load", "rows.csv", "--replace", "--timeout", "1s", code=4).stderr
     assert "2 rows are loaded" in said and "try again later" in said and "nothing was done" not in said
-    gateway.script = []
+    gateway.commits.script = []
     assert shell.run("load", "rows.csv").stdout == "3 rows, 2 of them loaded earlier\n"
 
 

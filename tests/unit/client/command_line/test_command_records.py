@@ -25,7 +25,7 @@ CITIES = "id,country,zip,people\n1,NO,0150,709037\n2,NA,9000,NA\n3,NO,5003,29194
 @pytest.fixture
 def gateway() -> Iterator[FakeGateway]:
     with LoopThread() as loop:
-        gateway = loop.run(FakeGateway().start())
+        gateway = loop.run(FakeGateway(knows_commits=True).start())
         yield gateway
         loop.run(gateway.kill())
 
@@ -192,7 +192,7 @@ def test_tags(shell: Shell, gateway: FakeGateway) -> None:
 
 def test_load_of_records_resumes(shell: Shell, gateway: FakeGateway, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plan, "LOAD_BATCH_ROWS_MAX", 2)
-    gateway.script = [*[None] * 6, gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="too long")]
+    gateway.commits.script = [None, gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="too long")]
     assert "line 4: too long" in shell.run("load", "cities.csv", "--key", "id", code=2).stderr
     assert shell.run("load", "cities.csv", "--key", "id").stdout.endswith("3 rows, 2 of them loaded earlier\n")
     assert gateway.version == 3
@@ -247,13 +247,13 @@ LATER_MS = 3_786_912_000_000  # the start of 2090
         ("1501011012345", str(LATER_MS), ["--zone", "UTC", "--type", "at=str"]),
     ],
 )
-def test_records_expire_after_their_own_time(shell: Shell, old: str, new: str, flags: list[str]) -> None:
+def test_records_expire_after_their_own_time(
+    shell: Shell, gateway: FakeGateway, old: str, new: str, flags: list[str]
+) -> None:
     Path("events.csv").write_text(f"id,at\n1,{old}\n2,{new}\n")
     command = ["load", "events.csv", "--table", "events", "--key", "id", "--expire-from", "at", "--ttl", "90d"]
-    with mock.patch("flotta.bulk.loading.put_of", wraps=plan.put_of) as put_of:
-        assert shell.run(*command, *flags).stdout.endswith("2 rows; 1 skipped as already expired\n")
-    (row, *_), _ = put_of.call_args
-    assert (put_of.call_count, row.key, row.expire_time_ms) == (1, b"2", LATER_MS + 90 * DAY_MS)
+    assert shell.run(*command, *flags).stdout.endswith("2 rows; 1 skipped as already expired\n")
+    assert [(put.key, put.expire_at_ms) for put in gateway.commits.puts] == [(b"2", LATER_MS + 90 * DAY_MS)]
 
 
 @pytest.mark.parametrize(

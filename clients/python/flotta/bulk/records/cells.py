@@ -33,6 +33,16 @@ TYPED_CELL_CHARS_MAX: Final = 64
 PLAIN_INT: Final = re.compile(r"0|-?[1-9][0-9]{0,14}")
 PLAIN_FLOAT: Final = re.compile(r"(?=.{1,18}\Z)-?(?:0|[1-9][0-9]{0,14})(?:\.[0-9]+)?")
 """The usual cells of number columns. They are their own JSON."""
+_DAY = r"(?:0[1-9]|1[0-2])-(?:0[1-9]|1[0-9]|2[0-8])|(?:0[13-9]|1[0-2])-(?:29|30)|(?:0[13578]|1[02])-31"
+_DATE = rf"[1-9][0-9]{{3}}-(?:{_DAY})"  # without February 29
+_MINUTE = r"(?:[01][0-9]|2[0-3]):[0-5][0-9]"
+_TIME = rf"{_DATE}[T ]{_MINUTE}(?::[0-5][0-9](?:\.[0-9]{{1,9}})?)?"
+PLAIN_TIMES: Final = {
+    "date": re.compile(_DATE),
+    "naive_datetime": re.compile(_TIME),
+    "datetime": re.compile(rf"{_TIME}(?:Z|[+-]{_MINUTE})"),
+}
+"""The usual cells of each type of time. They are valid, and stored as they are."""
 
 _NUMBER = re.compile(
     r"(?P<sign>[+-]?)(?=[.,]?\d)(?P<whole>\d*)(?:(?P<mark>[.,])(?P<fraction>\d*))?(?P<exponent>[eE][+-]?\d{1,3})?",

@@ -49,6 +49,13 @@ def warn_about_header(
         warnings.add(header.line, ("no-header", f"{problem}; {_COLUMNS_ADVICE}"))
 
 
+def doubtful_start(first_name: str) -> re.Pattern[str]:
+    """A pattern that matches the first cell of every row that is empty, a comment, a total, or a copy of a header with
+    this first name. Other rows need none of these checks."""
+    header = rf"\ufeff*{re.escape(first_name)}\Z"
+    return re.compile(rf"\s*\Z|{COMMENT.pattern}|(?i:{TOTAL.pattern})\Z|{header}")
+
+
 def is_underline(cells: Sequence[str]) -> bool:
     """Whether the row is the line of dashes that sqlcmd, psql and Markdown put below a header."""
     return any("--" in cell for cell in cells) and not "".join(cells).strip("-+: ")

@@ -8,12 +8,13 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from decimal import Decimal
+from itertools import chain, repeat
 from json.encoder import encode_basestring
 from typing import NamedTuple
 
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formats import Lines
-from flotta.bulk.mangled_cells import is_mangled
+from flotta.bulk.mangled_cells import mangled_cells
 from flotta.bulk.records.chunks import Chunk, ScannedFile
 from flotta.bulk.records.csv_doubts import warn_about_escapes, warn_about_header
 from flotta.bulk.records.csv_layout import SAMPLE_CHARS, CsvHeader, field_name, field_names, find_header, titles_above
@@ -40,14 +41,13 @@ class _KeyPart(NamedTuple):
         if self.field is None:
             return None
         column = self.field.name.partition(".")[0]
-        self.field.cells = []
-        for number, (cell, line) in enumerate(zip(cells[self.position], places, strict=True), start=done + 1):
+        records = []
+        for cell, line in zip(cells[self.position], places, strict=True):
             try:
-                value = json.loads(cell, parse_float=Decimal)
+                records.append({column: json.loads(cell, parse_float=Decimal)})
             except (ValueError, RecursionError) as error:
                 raise BadInput(f"line {line}: {column} is not JSON, so it has no {self.field.name}") from error
-            self.field.add({column: value}, line, number)
-        return self.field.cells
+        return self.field.cells_of(records, places, done)
 
 
 def scan_csv(
@@ -77,8 +77,7 @@ def scan_csv(
             warnings.add(line, ("title", text))
     reader = CsvRowReader(sample, lines, header, options, warnings)
     profiles = [ColumnProfile(name, options) for name in names]
-    for places, rows in reader.chunks():
-        cells = list(zip(*rows, strict=True))
+    for places, cells in reader.chunks():
         for profile, column_cells in zip(profiles, cells, strict=True):
             profile.add(column_cells, places)
             if not options.unescape:
@@ -192,7 +191,7 @@ def _with_original_name(column: Column, cell: str) -> Column:
 
 
 def _reject_mangled_keys(name: str, cells: Sequence[str], places: Sequence[int]) -> None:
-    for cell in filter(is_mangled, dict.fromkeys(cells)):
+    for cell in mangled_cells(cells):
         if "e+" not in cell:  # R writes 100000 as 1e+05, which is exact
             raise BadInput(
                 f"line {places[cells.index(cell)]}: {name} is {cell!r}, which looks like a key that a spreadsheet has "
@@ -204,11 +203,11 @@ def _convert(
     spool: ChunkSpool, columns: dict[int, Column], key: Sequence[tuple[int, Column]], nulls: frozenset[str]
 ) -> Iterator[Chunk]:
     """Convert the spooled cells to JSON. `key` has the position and the type of each part of the key."""
-    members = [encode_basestring(column.name).replace("%", "%%") + ":%s" for column in columns.values()]
-    template = "{" + ",".join(members) + "}"
+    labels = [f"{',' if at else '{'}{encode_basestring(column.name)}:" for at, column in enumerate(columns.values())]
     for places, cells, nested in spool:
         encoded = {at: encode_cells(column, cells[at], places, "line", nulls) for at, column in columns.items()}
-        values = [template % row for row in zip(*encoded.values(), strict=True)]
+        members = chain.from_iterable(zip(map(repeat, labels), encoded.values(), strict=True))
+        values = list(map("".join, zip(*members, repeat("}"))))
         key_cells = [
             encoded[position] if texts is None else encode_cells(column, texts, places, "line")
             for (position, column), texts in zip(key, nested, strict=True)

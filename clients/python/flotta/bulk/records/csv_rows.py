@@ -6,6 +6,7 @@ import re
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
+from operator import itemgetter
 
 from flotta_cluster.text_format import count
 
@@ -14,7 +15,7 @@ from flotta.bulk.formats import Lines
 from flotta.bulk.formulas import unescape
 from flotta.bulk.mangled_cells import is_total
 from flotta.bulk.records.chunks import CHUNK_CHARS, CHUNK_RECORDS
-from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, footer_start, is_underline
+from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, doubtful_start, footer_start, is_underline
 from flotta.bulk.records.csv_layout import CsvHeader
 from flotta.bulk.records.options import RecordOptions
 from flotta.bulk.row_warnings import WarningSummary
@@ -41,7 +42,7 @@ class CsvRowReader:
     def __init__(
         self, sample: Sequence[str], rest: Lines, header: CsvHeader, options: RecordOptions, warnings: WarningSummary
     ) -> None:
-        body = chain(sample[header.last_line :], (text for _, text in rest))
+        body = chain(sample[header.last_line :], map(itemgetter(1), rest))
         dialect = Dialect(header.separator, header.is_spaced, options.no_quotes, options.comment)
         self._splitter = CsvSplitter(body, header.last_line + 1, dialect)
         self._header = header
@@ -49,42 +50,55 @@ class CsvRowReader:
         self._options = options
         self._named_width = max(position for position, cell in enumerate(header.cells, start=1) if cell.strip())
         self._empty_line = 0  # the first row of empty cells since the last record
+        self._total: CsvRow | None = None  # the first record that looks like one
 
-    def chunks(self) -> Iterator[tuple[list[int], list[list[str]]]]:
-        """Rows, and the line where each starts."""
-        tail = deque[tuple[int, int, list[str]]](maxlen=FOOTER_ROWS)
-        total: CsvRow | None = None
-        places: list[int] = []
-        rows: list[list[str]] = []
-        chunk_start = 0
-        for line, last_line, cells in self._records():
-            places.append(line)
-            rows.append(cells)
-            tail.append((line, last_line, cells))
-            if total is None and is_total(cells):
-                total = CsvRow(line, last_line, cells)
-            if len(rows) >= CHUNK_RECORDS or self._splitter.chars - chunk_start > CHUNK_CHARS:
-                yield places, rows
-                places = []
-                rows = []
-                chunk_start = self._splitter.chars
-        if not self._options.as_is:
-            self._reject_summary(total, footer_start([CsvRow(*row) for row in tail]))
-        if rows:
-            yield places, rows
-
-    def _records(self) -> Iterator[tuple[int, int, list[str]]]:
-        width = len(self._header.cells)
+    def chunks(self) -> Iterator[tuple[Sequence[int], list[Sequence[str]]]]:
+        """The line where each row of a chunk starts, and the cells of each column."""
         try:
-            for line, last_line, cells in self._splitter:
-                if self._options.unescape:
-                    cells[:] = map(unescape, cells)
-                if last_line > line:
-                    self._warn_about_stray_quotes(cells, line, last_line)
-                if self._is_record(cells, line):
-                    yield line, last_line, cells if len(cells) == width else self._fitted(cells, line)
+            for records in self._chunks_of_records():
+                places, _, rows = zip(*records, strict=True)
+                yield places, list(zip(*rows, strict=True))
         except BadCsv as error:
             raise BadInput(f"{error} ({_QUOTES_ADVICE})") from error
+
+    def _chunks_of_records(self) -> Iterator[list[tuple[int, int, list[str]]]]:
+        splitter = self._splitter
+        width = len(self._header.cells)
+        is_doubtful = doubtful_start(self._header.cells[0]).match
+        tail = deque[tuple[int, int, list[str]]](maxlen=FOOTER_ROWS)
+        records = []
+        chunk_end = CHUNK_CHARS
+        follows_record = False
+        for line, last_line, cells in splitter:
+            if self._options.unescape:
+                cells[:] = map(unescape, cells)
+            if not follows_record or last_line > line or len(cells) != width or is_doubtful(cells[0]):
+                follows_record = self._examine(cells, line, last_line)
+                if not follows_record:
+                    continue
+            records.append((line, last_line, cells))
+            if len(records) >= CHUNK_RECORDS or splitter.chars > chunk_end:
+                tail.extend(records)
+                yield records
+                records = []
+                chunk_end = splitter.chars + CHUNK_CHARS
+        tail.extend(records)
+        if not self._options.as_is:
+            self._reject_summary(self._total, footer_start([CsvRow(*row) for row in tail]))
+        if records:
+            yield records
+
+    def _examine(self, cells: list[str], line: int, last_line: int) -> bool:
+        """Whether the row is a record. If so, it gets the width of the header."""
+        if last_line > line:
+            self._warn_about_stray_quotes(cells, line, last_line)
+        if not self._is_record(cells, line):
+            return False
+        if len(cells) != len(self._header.cells):
+            cells[:] = self._fitted(cells, line)
+        if self._total is None and is_total(cells):
+            self._total = CsvRow(line, last_line, cells)
+        return True
 
     def _reject_summary(self, total: CsvRow | None, footer: CsvRow | None) -> None:
         if total is not None and (footer is None or total.line < footer.line):

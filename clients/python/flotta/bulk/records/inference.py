@@ -23,6 +23,8 @@ from flotta.bulk.records.cells import (
     OTHER_TIME,
     PLAIN_FLOAT,
     PLAIN_INT,
+    PLAIN_TIMES,
+    SHORT_OFFSET,
     Notation,
     Shape,
     shape_of,
@@ -36,6 +38,13 @@ _COMMAS = {Notation.COMMA, Notation.COMMA_OR_THOUSANDS}
 _DATE_NAME = re.compile(r"(?:date|day|time|timestamp|(?:\b|_)at)\Z|\Adate", re.IGNORECASE)
 _DAY_NUMBER = re.compile(r"[2-5][0-9]{4}(?:[.,][0-9]+)?")  # days since 1900, for the years 1954 to 2064
 _DECIMALS = re.compile(r"[.,](\d*[1-9])(0*)(?![\deE])")
+_MAY_END_IN_ZERO = re.compile(r"0(?![0-9])")
+_PLAIN_CELLS = {
+    Shape("float", Notation.POINT): PLAIN_FLOAT,
+    Shape("int"): PLAIN_INT,
+    **{Shape(type_name): pattern for type_name, pattern in PLAIN_TIMES.items()},
+}
+"""Once a column has a cell of this shape, the cells that match the pattern say nothing new about it."""
 _DECIMAL_ADVICE = "pass --decimal . or --decimal , to name the decimal mark"
 
 
@@ -70,6 +79,7 @@ class ColumnProfile:
         self.text_cells = 0
         self.missing = Counter[str]()
         self.examples: dict[Shape, Example] = {}  # the first cell of each shape
+        self.has_respelled_times = False  # a column of times would lose spaces, or have its zones completed
         self._null_cells = MISSING | options.nulls
         self._decimal_mark = options.decimal_mark
         self._is_declared = name in options.types
@@ -79,6 +89,9 @@ class ColumnProfile:
 
     def add(self, cells: Sequence[str], lines: Sequence[int]) -> None:
         self.cells += len(cells)
+        if self._is_text and self._null_cells.isdisjoint(cells):
+            self.text_cells += len(cells)
+            return
         counts = Counter(cells)
         for cell in self._null_cells & counts.keys():
             self.missing[cell] += counts.pop(cell)
@@ -86,16 +99,22 @@ class ColumnProfile:
             self.text_cells += counts.total()
             return
         for cell in self._unusual(counts):
-            if cell.strip() in self._null_cells:
-                self.missing[cell.strip()] += counts[cell]
+            text = cell.strip()
+            self.has_respelled_times |= text != cell
+            if text in self._null_cells:
+                self.missing[text] += counts[cell]
                 continue
             shape = shape_of(cell, self._decimal_mark)
             if shape not in self.examples:
                 self.examples[shape] = Example(lines[cells.index(cell)], cell[:40])
             if shape.type == "str":
                 self.text_cells += counts[cell]
+            elif shape.type == "datetime" and SHORT_OFFSET.search(text):
+                self.has_respelled_times = True
         if "float" in self.types and not self.text_cells:
-            for digits, zeros in set(_DECIMALS.findall(" ".join(counts))):
+            # Once the cells differ in their numbers of decimals, only a final zero can add anything.
+            numbers = filter(_MAY_END_IN_ZERO.search, counts) if len(self._decimals) > 1 else counts
+            for digits, zeros in set(_DECIMALS.findall(" ".join(numbers))):
                 self._decimals.add(len(digits) + len(zeros))
                 self._has_final_zero |= bool(zeros)
         if not self._is_declared:
@@ -103,10 +122,9 @@ class ColumnProfile:
 
     def _unusual(self, cells: Iterable[str]) -> Iterable[str]:
         """The cells without those that cannot change the result, which saves most of the time."""
-        if Shape("float", Notation.POINT) in self.examples:
-            return filterfalse(PLAIN_FLOAT.fullmatch, cells)
-        if Shape("int") in self.examples:
-            return filterfalse(PLAIN_INT.fullmatch, cells)
+        for shape, pattern in _PLAIN_CELLS.items():
+            if shape in self.examples:
+                return filterfalse(pattern.fullmatch, cells)
         return cells
 
     @property

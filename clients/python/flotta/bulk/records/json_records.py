@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+from typing import Any
 
 from flotta.bulk.fields import BadInput
 from flotta.bulk.records.chunks import CHUNK_CHARS, CHUNK_RECORDS, Chunk, ScannedFile
 from flotta.bulk.records.inference import Column
-from flotta.bulk.records.json_stream import JsonRecord, JsonStream
+from flotta.bulk.records.json_stream import JsonStream
 from flotta.bulk.records.key_fields import KeyField, encode_cells
 from flotta.bulk.records.options import ROW_NUMBER, RecordOptions
 from flotta.bulk.records.spool import ChunkSpool
@@ -25,23 +28,14 @@ def scan_json(
     unit = "line"
     number = 0
     previous_line = 0
-    for records in _in_chunks(JsonStream(source)):
+    for lines, records, texts in _in_chunks(JsonStream(source, partial(_warn_about_nan, warnings))):
         if not number:
-            _warn_about_dots(records[0], warnings)
-        for record in records:
-            number += 1
-            if record.line == previous_line:
-                unit = "record"
-            previous_line = record.line
-            if record.had_nan:
-                warnings.add(record.line, ("nan", "NaN is not JSON, and is stored as null"))
-            for key_field in key_fields:
-                key_field.add(record.fields, record.line, number)
-        lines = [record.line for record in records]
-        values = [record.text for record in records]
-        spool.append((lines, values, [key_field.cells for key_field in key_fields]))
-        for key_field in key_fields:
-            key_field.cells.clear()
+            _warn_about_dots(records[0], lines[0], warnings)
+        if len({previous_line, *lines}) <= len(lines):
+            unit = "record"
+        previous_line = lines[-1]
+        spool.append((lines, texts, [key_field.cells_of(records, lines, number) for key_field in key_fields]))
+        number += len(lines)
         on_progress(number)
     columns = [key_field.column(options) for key_field in key_fields]
     return ScannedFile(columns, columns, _convert(spool, columns, unit), warnings.lines(), unit)
@@ -55,24 +49,34 @@ def _reject_csv_options(options: RecordOptions) -> None:
             raise BadInput(f"--type {name}: JSON records are stored as they are, so it applies only to the key")
 
 
-def _in_chunks(stream: JsonStream) -> Iterator[list[JsonRecord]]:
-    records = []
-    chars = 0
-    for record in stream:
-        records.append(record)
-        chars += len(record.text)
-        if len(records) >= CHUNK_RECORDS or chars > CHUNK_CHARS:
-            yield records
-            records = []
-            chars = 0
-    if records:
-        yield records
+def _in_chunks(stream: JsonStream) -> Iterator[tuple[list[int], list[dict[str, Any]], list[str]]]:
+    """The lines, the fields and the texts of consecutive records."""
+    records = iter(stream)
+    while True:
+        lines = []
+        objects = []
+        texts = []
+        chars = 0
+        for line, fields, text in islice(records, CHUNK_RECORDS):
+            lines.append(line)
+            objects.append(fields)
+            texts.append(text)
+            chars += len(text)
+            if chars > CHUNK_CHARS:
+                break
+        if not lines:
+            return
+        yield lines, objects, texts
 
 
-def _warn_about_dots(record: JsonRecord, warnings: WarningSummary) -> None:
-    for name in record.fields:
+def _warn_about_nan(warnings: WarningSummary, line: int) -> None:
+    warnings.add(line, ("nan", "NaN is not JSON, and is stored as null"))
+
+
+def _warn_about_dots(fields: dict[str, Any], line: int, warnings: WarningSummary) -> None:
+    for name in fields:
         if "." in name:
-            warnings.add(record.line, ("dot", f"no index can use the field {name[:40]!r}, because its name has a dot"))
+            warnings.add(line, ("dot", f"no index can use the field {name[:40]!r}, because its name has a dot"))
 
 
 def _convert(spool: ChunkSpool, columns: Sequence[Column], unit: str) -> Iterator[Chunk]:

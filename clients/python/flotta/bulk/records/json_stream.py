@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from decimal import Decimal
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NoReturn
 
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_runtime import library_errors
@@ -20,23 +20,17 @@ READ_CHARS = 1 << 18
 _SPACE = re.compile(r"[ \t\r\n\ufeff]*")  # joined files may have further byte order marks
 _STRING_OR_NAN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|NaN')
 
-
-class JsonRecord(NamedTuple):
-    """One object of a JSON file, and its line."""
-
-    line: int
-    fields: dict[str, Any]
-    """Numbers with a fraction or an exponent are Decimals."""
-    text: str
-    """As in the file, but on one line, and with null for NaN."""
-    had_nan: bool
+JsonRecord = tuple[int, dict[str, Any], str]
+"""One object of a JSON file: its line, its fields, and its text. Numbers with a fraction or an exponent are Decimals.
+The text is as in the file, but on one line, and with null for NaN."""
 
 
 class JsonStream:
-    """Splits a JSON file of any size into its objects."""
+    """Splits a JSON file of any size into its objects. `on_nan` gets the line of each one that has a NaN."""
 
-    def __init__(self, source: TextSource) -> None:
+    def __init__(self, source: TextSource, on_nan: Callable[[int], None]) -> None:
         self._source = source
+        self._on_nan = on_nan
         self._buffer = ""
         self._position = 0
         self._line = 1  # at `_position`
@@ -51,20 +45,20 @@ class JsonStream:
             if character == "[":
                 yield from self._array()
             else:
-                yield self._record()
+                yield self._record(character)
 
     def _array(self) -> Iterator[JsonRecord]:
         self._position += 1
-        if self._peek() != "]":
-            yield self._record()
-        while self._peek() == ",":
+        if (character := self._peek()) != "]":
+            yield self._record(character)
+        while (character := self._peek()) == ",":
             self._position += 1
-            if self._peek() == "]":
+            if (character := self._peek()) == "]":
                 self._fail("remove the trailing comma")
-            yield self._record()
-        if not self._peek():
+            yield self._record(character)
+        if not character:
             self._fail("the file ends inside the array; is it complete?")
-        if self._peek() != "]":
+        if character != "]":
             self._fail("expected a comma or ] before it")
         self._position += 1
 
@@ -101,8 +95,8 @@ class JsonStream:
         self._position = 0
         return len(parts) > 1
 
-    def _record(self) -> JsonRecord:
-        if self._peek() != "{":
+    def _record(self, first_character: str) -> JsonRecord:
+        if first_character != "{":
             excerpt = self._buffer[self._position : self._position + 20].partition("\n")[0]
             if excerpt.startswith(("#", "//", "/*")):
                 self._fail("JSON does not allow comments; remove them")
@@ -119,7 +113,8 @@ class JsonStream:
             text = "".join(map(str.strip, text.split("\n")))
         if self._has_nan:
             text = _STRING_OR_NAN.sub(_null_for_nan, text)
-        return JsonRecord(line, fields, text, self._has_nan)
+            self._on_nan(line)
+        return line, fields, text
 
     def _decode(self) -> tuple[dict[str, Any], int]:
         while True:
@@ -138,10 +133,11 @@ class JsonStream:
     def _extend_or_fail(self, error: json.JSONDecodeError) -> None:
         """No token spans lines, so only an error in the buffer's last line can be due to the buffer's end."""
         lines_before = self._buffer.count("\n", self._position, error.pos)
+        is_in_last_line = self._buffer.find("\n", error.pos) < 0
+        if is_in_last_line and self._read_record():
+            return
         problem = library_errors.json_problem(error.msg) + syntax_hint(error)
-        if self._buffer.find("\n", error.pos) < 0:
-            if self._read_record():
-                return
+        if is_in_last_line:
             problem += "; is the file complete?"
         self._line += lines_before
         self._fail(problem)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Sequence
 from decimal import Decimal
-from itertools import filterfalse
+from itertools import count, filterfalse
 from json.encoder import encode_basestring
 from typing import Any
 
@@ -14,6 +15,7 @@ from flotta.bulk.records.cells import (
     MISSING,
     PLAIN_FLOAT,
     PLAIN_INT,
+    PLAIN_TIMES,
     WHOLE_DIGITS_MAX,
     ZoneError,
     json_encoder,
@@ -30,24 +32,29 @@ class KeyField:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.cells: list[str] = []  # of the current chunk
         self._types: set[str] = set()
 
-    def add(self, fields: dict[str, Any], line: int, number: int) -> None:
+    def cells_of(self, records: Sequence[dict[str, Any]], lines: Sequence[int], done: int) -> list[str]:
+        """The field's text in each record of a chunk that follows `done` records."""
+        values: list[Any] = [fields.get(self.name) for fields in records]
+        if "str" in self._types and set(map(type, values)) == {str} and "" not in values:
+            return values  # no further text changes the type
+        return list(map(self._cell_of, records, lines, count(done + 1)))
+
+    def _cell_of(self, fields: dict[str, Any], line: int, number: int) -> str:
         value = fields.get(self.name)
         if value is None:
             value = _nested_value(fields, self.name)
         if isinstance(value, str) and value:
             self._types.add(time_type_of(value) or "str")
-            self.cells.append(value)
-        elif isinstance(value, bool):
+            return value
+        if isinstance(value, bool):
             self._types.add("bool")
-            self.cells.append(json.dumps(value))
-        elif isinstance(value, int | Decimal):
+            return json.dumps(value)
+        if isinstance(value, int | Decimal):
             self._types.add(_number_type(value))
-            self.cells.append(str(value))
-        else:
-            raise BadInput(f"line {line}, record {number}: {self._problem(fields, value)}")
+            return str(value)
+        raise BadInput(f"line {line}, record {number}: {self._problem(fields, value)}")
 
     def column(self, options: RecordOptions) -> Column:
         if self.name in options.types:
@@ -73,16 +80,14 @@ class KeyField:
 def encode_cells(
     column: Column, cells: Sequence[str], places: Sequence[int], unit: str, nulls: frozenset[str] = frozenset()
 ) -> list[str]:
-    """The JSON of each cell. Each distinct cell is converted once, and plain numbers not at all."""
-    type_name = column.type.name
+    """The JSON of each cell. Each distinct cell is converted once, and plain numbers and times not at all."""
     converted = dict.fromkeys(("", *nulls), "null")
-    if type_name == "str":
-        return list(map(converted.get, cells, map(encode_basestring, cells)))
+    if column.type.name == "str":
+        quoted = list(map(encode_basestring, cells))
+        return quoted if converted.keys().isdisjoint(cells) else list(map(converted.get, cells, quoted))
     unusual = iter(dict.fromkeys(cells))
-    if type_name == "float" and column.type.decimal_mark != ",":
-        unusual = filterfalse(PLAIN_FLOAT.fullmatch, unusual)
-    elif type_name in ("int", "float"):
-        unusual = filterfalse(PLAIN_INT.fullmatch, unusual)
+    if pattern := _plain_cells(column.type):
+        unusual = filterfalse(pattern.fullmatch, unusual)
     encode = json_encoder(column.type)
     for cell in unusual:
         text = cell.strip()
@@ -90,7 +95,17 @@ def encode_cells(
             converted[cell] = "null" if text in MISSING or text in nulls else encode(cell)
         except ValueError as error:
             raise BadInput(f"{unit} {places[cells.index(cell)]}: {_misfit(column, cell, error)}") from error
-    return list(map(converted.get, cells, cells))
+    plain = map(encode_basestring, cells) if column.type.name in TIME_TYPES else cells
+    return list(map(converted.get, cells, plain))
+
+
+def _plain_cells(column_type: ColumnType) -> re.Pattern[str] | None:
+    """The cells of this type that are stored as they are written."""
+    if column_type.name == "float" and column_type.decimal_mark != ",":
+        return PLAIN_FLOAT
+    if column_type.name in ("int", "float"):
+        return PLAIN_INT
+    return None if column_type.time_format else PLAIN_TIMES.get(column_type.name)
 
 
 def _misfit(column: Column, cell: str, error: ValueError) -> str:

@@ -71,8 +71,8 @@ def read_keys_and_values(
     with closing(rows):
         with temporary_space():
             for batch in batches(read_rows(file, options.encoding, as_is=options.as_is)):
-                fields = [(row.line, row.key, row.value, row.ttl_ms, row.expire_time_ms, row.persist) for row in batch]
-                rows.extend(*map(list, zip(*fields, strict=True)))
+                *columns, _ = zip(*batch, strict=True)
+                rows.extend(*columns)
                 for row in batch:
                     for warning in row.warnings:
                         warnings.add(row.line, warning)

@@ -7,10 +7,10 @@ times without a zone, so these become strings in it.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import date, datetime
 from decimal import Decimal
-from functools import partial
+from functools import cache, partial
 from uuid import UUID
 
 from flotta.bulk.fields import BadInput
@@ -42,9 +42,9 @@ def build_keys(chunk: Chunk, records_before: int, scanned: ScannedFile, options:
             parts.append(list(map(encode, range(first, first + len(chunk.values)))))
             continue
         column, cells = next(columns)
-        convert: Callable[[str], bytes] = partial(_encoded_part, encode, _PART_PARSERS.get(column.type.name, str))
-        if len(options.key_columns) == 1:
-            convert = str.encode
+        convert: Callable[[str], bytes] = str.encode
+        if len(options.key_columns) > 1:
+            convert = cache(partial(_encoded_part, encode, _PART_PARSERS.get(column.type.name, str)))
         parts.append(_convert_cells(column, cells, convert, chunk.places, scanned.unit))
     return list(map(b"".join, zip(*parts, strict=True)))
 
@@ -62,22 +62,30 @@ def _encoded_part(
 def _convert_cells(
     column: Column, cells: Sequence[str], convert: Callable[[str], bytes], places: Sequence[int], unit: str
 ) -> list[bytes]:
-    converted = {}
-    for cell in dict.fromkeys(cells):
-        try:
-            converted[cell] = convert(_text_of(cell, column))
-        except (InvalidArgumentError, ValueError) as error:
-            raise BadInput(f"{unit} {places[cells.index(cell)]}: key column {column.name!r}: {error}") from error
-    return [converted[cell] for cell in cells]
+    if "null" in cells:
+        problem = "it is empty or null; fill it in, or choose other columns"
+        raise BadInput(f"{unit} {places[cells.index('null')]}: key column {column.name!r}: {problem}")
+    parts: list[bytes] = []
+    try:
+        for text in _texts_of(cells, column):
+            parts.append(convert(text))  # noqa: PERF401  # its length says which cell has failed
+    except (InvalidArgumentError, ValueError) as error:
+        raise BadInput(f"{unit} {places[len(parts)]}: key column {column.name!r}: {error}") from error
+    return parts
 
 
-def _text_of(cell: str, column: Column) -> str:
-    """The text of a cell's JSON. Equal numbers have the same text."""
-    if cell == "null":
-        raise ValueError("it is empty or null; fill it in, or choose other columns")
+def _texts_of(cells: Sequence[str], column: Column) -> Iterable[str]:
+    """The text of each cell's JSON. Equal numbers have the same text."""
     if column.type.name in ("float", "decimal"):
-        digits = format(Decimal(cell.strip('"')), "f")
-        return digits.rstrip("0").removesuffix(".") if "." in digits else digits
-    if not cell.startswith('"'):
-        return cell
-    return str(json.loads(cell)) if "\\" in cell else cell[1:-1]
+        return map(_shortest_number, cells)
+    if column.type.name in ("int", "bool"):
+        return cells
+    if column.type.name == "json":
+        return (json.loads(cell) if cell.startswith('"') else cell for cell in cells)
+    texts: list[str] = json.loads(f"[{','.join(cells)}]")
+    return texts
+
+
+def _shortest_number(cell: str) -> str:
+    digits = format(Decimal(cell.strip('"')), "f")
+    return digits.rstrip("0").removesuffix(".") if "." in digits else digits

@@ -6,13 +6,15 @@ import marshal
 import sqlite3
 import struct
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import chain, islice
 from typing import Any, NamedTuple
 
 from flotta.bulk.rows import Row
 
 _LENGTH = struct.Struct("<Q")
+_INSERT_ROWS = 400  # older releases of SQLite allow 999 parameters
 
 
 class NoTemporarySpace(Exception):
@@ -70,7 +72,10 @@ class KeySpool:
         self._keys.execute("CREATE TABLE keys (key BLOB, place INTEGER)")
 
     def extend(self, places: Iterable[int], keys: Iterable[bytes]) -> None:
-        self._keys.executemany("INSERT INTO keys VALUES (?, ?)", zip(keys, places, strict=True))
+        # Each statement has a fixed cost, and `sqlite3` searches for an adapter for bytes, but not for a bytearray.
+        values = chain.from_iterable(zip(map(bytearray, keys), places, strict=True))
+        while part := list(islice(values, 2 * _INSERT_ROWS)):
+            self._keys.execute(f"INSERT INTO keys VALUES {','.join(['(?, ?)'] * (len(part) // 2))}", part)
 
     def find_repeated_key(self) -> RepeatedKey | None:
         """Of the repeated keys, the one that appears first."""
@@ -99,21 +104,24 @@ class RowSpool:
         self._chunks = ChunkSpool()
         self.keys = KeySpool()
 
-    def extend(self, places: Iterable[int], keys: list[bytes], values: list[bytes], *expiries: list[int]) -> None:
+    def extend(
+        self, places: Sequence[int], keys: Sequence[bytes], values: Sequence[bytes], *expiries: Sequence[int]
+    ) -> None:
         """The arguments are the fields of the rows, in the order of `Row`."""
-        places = list(places)
-        self._chunks.append((places, keys, values, *expiries))
+        self._chunks.append((list(places), keys, values, *expiries))
         self.keys.extend(places, keys)
         self.count += len(keys)
 
     def __iter__(self) -> Iterator[Row]:
-        for fields in self._chunks:
-            yield from map(Row, *fields)
+        return chain.from_iterable(map(Row, *fields) for fields in self._chunks)
 
     def last_of_each_key(self) -> Iterator[Row]:
-        rows = iter(self)
-        for place in self.keys.last_places():
-            yield next(row for row in rows if row.line == place)
+        places = self.keys.last_places()
+        next_place = next(places, None)
+        for row in self:
+            if row.line == next_place:
+                yield row
+                next_place = next(places, None)
 
     def close(self) -> None:
         self.keys.close()

@@ -22,8 +22,8 @@ from flotta._core.plain_text import shown
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.tables import Table, calls_of_table
 from flotta.bulk.fields import BadInput
-from flotta.bulk.loading import read_entries
-from flotta.bulk.plan import LOAD_BATCH_ROWS_MAX, OnConflict, batches, wanted
+from flotta.bulk.loading import READ_KEYS_MAX
+from flotta.bulk.plan import OnConflict, batches
 from flotta.bulk.records.field_fit import field_warnings
 from flotta.bulk.records.index_fit import index_warnings
 from flotta.bulk.records.key_shapes import KeyShape, convert_key, key_shape
@@ -32,7 +32,7 @@ from flotta.bulk.records.reading import Records
 from flotta.bulk.rows import Row
 from flotta.errors import FlottaError, InvalidArgumentError, NoTableError, PermissionDeniedError
 from flotta.keys import split_key
-from flotta.models import Entry, Get
+from flotta.models import Entry
 
 R = TypeVar("R", Row, Entry)
 TIMEOUT_MS = 5_000
@@ -57,6 +57,7 @@ class TableComparison:
         self._batch_timeout_ms = timeout_ms
         self._timeout_ms = min(timeout_ms, TIMEOUT_MS)
         self._on_progress = on_progress
+        self._compared = 0
 
     def warnings(self, on_conflict: OnConflict) -> Iterator[str]:
         """BadInput if the load would replace a value that it may not, or store a record a second time."""
@@ -113,16 +114,12 @@ class TableComparison:
         now_ms = time.time_ns() // 1_000_000
         first: Row | None = None
         conflicts = 0
-        compared = 0
-        for batch in batches(rows if self._options.key else rows.last_of_each_key()):
-            live = wanted(batch, now_ms)
-            entries = read_entries(self._table, live, self._batch_timeout_ms) if live else []
-            for row, entry in zip(live, entries, strict=True):
+        last_rows = rows if self._options.key else rows.last_of_each_key()
+        for batch in batches(row for row in last_rows if not 0 < row.expire_time_ms <= now_ms):
+            for row, entry in zip(batch, self._entries(row.key for row in batch), strict=True):
                 if entry is not None and not self._records.is_same(entry.value, row.value):
                     first = first or row
                     conflicts += 1
-            compared += len(batch)
-            self._on_progress(f"{compared} keys compared with the table")
         if first is None:
             return
         example = f"as for {shown(first.key)[:200]!r} in {self._records.unit} {first.line}"
@@ -162,16 +159,14 @@ class TableComparison:
         return f"{problem}; {advice}"
 
     def _count_existing(self, keys: Iterator[bytes]) -> int:
-        compared = 0
-        existing = 0
-        while gets := [Get(key, head_only=True) for key in islice(keys, LOAD_BATCH_ROWS_MAX)]:
-            for result in self._table.batch(gets, return_errors=True):
-                if isinstance(result, FlottaError):
-                    raise result
-                existing += result is not None
-            compared += len(gets)
-            self._on_progress(f"{compared} keys compared with the table")
-        return existing
+        return sum(entry is not None for entry in self._entries(keys, head_only=True))
+
+    def _entries(self, keys: Iterator[bytes], *, head_only: bool = False) -> Iterator[Entry | None]:
+        calls = calls_of_table(self._table)
+        while part := list(islice(keys, READ_KEYS_MAX)):
+            yield from calls.get_many(part, lambda: self._batch_timeout_ms, head_only=head_only)
+            self._compared += len(part)
+            self._on_progress(f"{self._compared} keys compared with the table")
 
     def _numbering_advice(self) -> str:
         number = "with a number that no row has reached"

@@ -5,7 +5,6 @@ Invariant: loading the output with the same key gives equal records, or a warnin
 
 from __future__ import annotations
 
-import csv
 import io
 import json
 import operator
@@ -13,19 +12,21 @@ import re
 import shlex
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from itertools import chain, compress, repeat
 from json.encoder import encode_basestring
-from typing import Any, BinaryIO
+from types import NoneType
+from typing import Any, BinaryIO, NamedTuple
 
 from flotta_cluster.text_format import count
 
 from flotta.bulk.fields import BadInput
-from flotta.bulk.formulas import escape
-from flotta.bulk.json_text import NumberText, parse_strictly
+from flotta.bulk.formulas import escape_all
+from flotta.bulk.json_text import NumberText, parse_each_strictly, parse_strictly
 from flotta.bulk.mangled_cells import is_total
-from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, SHORT_OFFSET, Notation, json_encoder
-from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, footer_start, is_underline
+from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, Notation, json_encoder
+from flotta.bulk.records.csv_doubts import FOOTER_ROWS, CsvRow, comment_mark, doubtful_start, footer_start, is_underline
 from flotta.bulk.records.csv_layout import SAMPLE_CHARS, field_name
 from flotta.bulk.records.csv_records import find_csv_header, take_sample
 from flotta.bulk.records.csv_rows import repeats_header
@@ -33,13 +34,19 @@ from flotta.bulk.records.inference import ColumnProfile, infer_columns
 from flotta.bulk.records.key_shapes import KeyFields
 from flotta.bulk.records.options import NUMBER_TYPES, ROW_NUMBER, TIME_TYPES, ColumnType, RecordOptions
 from flotta.bulk.records.spool import ChunkSpool, temporary_space
-from flotta.bulk.splitting import COLUMNS_MAX, SEPARATOR_LINE, SEPARATORS
+from flotta.bulk.splitting import COLUMNS_MAX, SEPARATOR_LINE, SEPARATORS, quoted_cell
 from flotta.models import Entry
 
 KEYS_SAMPLED = 100
 _KEY_COLUMNS_TRIED = 8
 _COMMA_DECLARATION = "sep=,\r\n"  # Excel's own first line
 _MISLEADING_CELL = re.compile(rf"[{SEPARATORS}]|^[\s\[{{]|^\ufeff(?!\w)")
+"""Needs quotes where a load guesses the format: in the header, and in a single column."""
+_SPECIAL = ',"\r\n'
+_QUOTED = re.compile(f"[{_SPECIAL}]")
+_QUOTED_ALONE = re.compile(rf"{_QUOTED.pattern}|{_MISLEADING_CELL.pattern}|\A\Z")
+_LINE_END = "\r\n"
+_BOOLEAN_TEXTS = {True: "true", False: "false"}
 _NO_OPTIONS = RecordOptions(key=())
 _JSON_TYPES = {NumberText: "number", str: "str", bool: "bool", list: "json", dict: "json"}
 
@@ -72,8 +79,8 @@ def write_records(pages: Iterable[Sequence[Entry]], file: BinaryIO, form: str, *
     if form == "array":
         _write_array(counted, file)
     else:
-        for entries in counted:
-            file.writelines(_one_line(entry) + b"\n" for entry in entries)
+        for entries in filter(None, counted):
+            file.write(b"\n".join([*_lines_of(entries), b""]))
     summary.warnings += _type_warnings(key_fields.types_to_declare())
     return summary
 
@@ -86,7 +93,7 @@ def _counted(
         for entry in entries[: max(KEYS_SAMPLED - summary.records, 0)]:
             key_fields.add(entry.key, _fields_of(entry))
         summary.records += len(entries)
-        expiring += sum(bool(entry.expire_time_ms) for entry in entries)
+        expiring += len([entry for entry in entries if entry.expire_time_ms])
         yield entries
     if expiring:
         summary.warnings.append(f"records have no TTL, so that of {count(expiring, 'row')} is not exported")
@@ -103,49 +110,58 @@ def _fields_of(entry: Entry) -> dict[str, Any]:
     return fields
 
 
-def _one_line(entry: Entry) -> bytes:
-    _fields_of(entry)
-    return b"".join(line.strip() for line in entry.value.splitlines())  # valid JSON has no line break in a string
+def _records_of(entries: Sequence[Entry]) -> list[dict[str, Any]]:
+    with suppress(ValueError, RecursionError):
+        records = parse_each_strictly([entry.value for entry in entries])
+        if set(map(type, records)) <= {dict}:
+            return records
+    return list(map(_fields_of, entries))  # which says what is wrong, and with which row
+
+
+def _lines_of(entries: Sequence[Entry]) -> list[bytes]:
+    """Each record on one line. Valid JSON has no line break in a string."""
+    _records_of(entries)
+    return [b"".join(map(bytes.strip, entry.value.splitlines())) for entry in entries]
 
 
 def _write_array(pages: Iterable[Sequence[Entry]], file: BinaryIO) -> None:
     file.write(b"[")
     separator = b"\n"
-    for entries in pages:
-        for entry in entries:
-            file.write(separator + _one_line(entry))
-            separator = b",\n"
+    for entries in filter(None, pages):
+        file.write(separator + b",\n".join(_lines_of(entries)))
+        separator = b",\n"
     file.write(b"\n]\n")
 
 
 def _write_csv(pages: Iterable[Sequence[Entry]], writer: _CsvWriter) -> list[_CsvColumn]:
-    """The header needs the fields of all records, so the values wait in a spool."""
-    types: dict[str, set[str]] = {}
+    """The header needs the fields of all records, and a cell the types of its column, so the cells wait in a spool."""
+    columns: dict[str, _CsvColumn] = {}
     with temporary_space():
         spool = ChunkSpool()
     with closing(spool):
-        for entries in pages:
-            for entry in entries:
-                _collect_types(_fields_of(entry), types)
+        for entries in filter(None, pages):
+            page = _split_into_columns(_records_of(entries), columns)
             with temporary_space():
-                spool.append([entry.value for entry in entries])
-        columns = [_CsvColumn(name, json_types) for name, json_types in types.items()]
+                spool.append((len(entries), page))
         if columns:
-            writer.write_header(list(types))
-        for values in spool:
-            records = [parse_strictly(value.decode()) for value in values]
-            cells = [column.cells_of(records) for column in columns]
-            writer.write(zip(*cells, strict=True))
-    return columns
+            writer.write_header(list(columns))
+        for rows, page in spool:
+            absent = _FieldTexts([None] * rows, are_strings=False, missing=rows)
+            writer.write([column.cells_of(_FieldTexts(*page.get(name, absent))) for name, column in columns.items()])
+    return list(columns.values())
 
 
-def _collect_types(fields: dict[str, Any], types: dict[str, set[str]]) -> None:
-    for name, value in fields.items():
-        json_types = types.setdefault(name, set())
-        if value is not None:
-            json_types.add(_JSON_TYPES[type(value)])
-    if len(types) > COLUMNS_MAX:
+def _split_into_columns(records: Sequence[dict[str, Any]], columns: dict[str, _CsvColumn]) -> dict[str, Sequence[Any]]:
+    """The `_FieldTexts` of each field, as plain tuples for the spool. New fields are added to `columns`."""
+    present = Counter(chain.from_iterable(records))
+    if len(columns) + len(present.keys() - columns.keys()) > COLUMNS_MAX:
         raise BadInput(f"the records have more than {COLUMNS_MAX} different fields, the limit for CSV")
+    page: dict[str, Sequence[Any]] = {}
+    for name, number in present.items():
+        if name not in columns:
+            columns[name] = _CsvColumn(name)
+        page[name] = tuple(columns[name].add(list(map(dict.get, records, repeat(name))), len(records) - number))
+    return page
 
 
 class _CsvWriter:
@@ -167,32 +183,42 @@ class _CsvWriter:
             names = [f"column_{position}" for position in range(1, len(names) + 1)]
         self._header = names
         cells = self._escaped(names)
-        line = io.StringIO()
-        csv.writer(line, quoting=csv.QUOTE_ALL if _may_mislead(cells) else csv.QUOTE_MINIMAL).writerow(cells)
-        if (
-            SEPARATOR_LINE.fullmatch(line.getvalue()) or "\0" in line.getvalue()
-        ):  # a load would take that for binary data
+        may_mislead = any(map(_MISLEADING_CELL.search, cells))
+        line = ",".join(map(quoted_cell, cells) if may_mislead else _quoted_if_needed(cells)) + _LINE_END
+        if SEPARATOR_LINE.fullmatch(line) or "\0" in line:  # a load would take a zero byte for binary data
             self._write_text(_COMMA_DECLARATION)
-        self._write_text(line.getvalue())
+        self._write_text(line)
 
-    def write(self, rows: Iterable[Sequence[str]]) -> None:
-        text = io.StringIO()
-        plain = csv.writer(text)
-        quoted = csv.writer(text, quoting=csv.QUOTE_ALL)
-        for row in rows:
-            cells = self._escaped(row)
+    def write(self, columns: Sequence[Sequence[str]]) -> None:
+        """Write the rows that have these cells in each column."""
+        if not columns:
+            return
+        self._check_rows(columns)
+        escaped = list(map(self._escaped, columns))
+        if len(escaped) == 1:
+            lines = [quoted_cell(cell) if _QUOTED_ALONE.search(cell) else cell for cell in escaped[0]]
+        else:
+            lines = list(map(",".join, zip(*map(_quoted_if_needed, escaped), strict=True)))
+        self._write_text(_LINE_END.join([*lines, ""]))
+
+    def _check_rows(self, columns: Sequence[Sequence[str]]) -> None:
+        """Note the rows that a load would not take for records."""
+
+        def row_at(position: int) -> list[str]:
+            return [cells[position] for cells in columns]
+
+        positions = range(len(columns[0]))
+        self._has_doubtful_row |= not self._tail and is_underline(row_at(0))
+        for row in map(row_at, compress(positions, map(doubtful_start(self._header[0]).match, columns[0]))):
             self._empty_rows += not any(map(str.strip, row))
             self._rows_like_header += repeats_header(row, self._header)
             self._has_doubtful_row |= is_total(row) or bool(comment_mark(row))
-            self._has_doubtful_row |= not self._tail and is_underline(row)
-            self._tail.append(CsvRow(0, 0, row))
-            writer = quoted if len(cells) == 1 and _may_mislead(cells) else plain
-            writer.writerow(cells)
-        self._write_text(text.getvalue())
+        self._tail.extend(CsvRow(0, 0, row_at(position)) for position in positions[-FOOTER_ROWS:])
 
-    def _escaped(self, row: Sequence[str]) -> Sequence[str]:
-        cells = row if self._raw else list(map(escape, row))
-        self._escaped_cells += sum(map(operator.ne, row, cells))
+    def _escaped(self, texts: Sequence[str]) -> Sequence[str]:
+        cells = texts if self._raw else escape_all(texts)
+        if cells is not texts:
+            self._escaped_cells += sum(map(operator.ne, texts, cells))
         return cells
 
     def _write_text(self, text: str) -> None:
@@ -233,39 +259,59 @@ class _CsvWriter:
         return True
 
 
-def _may_mislead(cells: Sequence[str]) -> bool:
-    """Whether these cells need quotes where a load guesses the format: in the header, and in a single column."""
-    return any(map(_MISLEADING_CELL.search, cells))
+def _quoted_if_needed(cells: Sequence[str]) -> Sequence[str]:
+    """As `csv.writer` quotes them, which takes several times as long for the usual column that needs no quotes."""
+    text = "".join(cells)
+    if not any(character in text for character in _SPECIAL):
+        return cells
+    return [quoted_cell(cell) if _QUOTED.search(cell) else cell for cell in cells]
+
+
+class _FieldTexts(NamedTuple):
+    """The values of one field in a page of records."""
+
+    texts: Sequence[str | None]
+    """The JSON of each value, or with `are_strings` the string itself. None: it is null or missing."""
+    are_strings: bool
+    missing: int
 
 
 class _CsvColumn:
-    """A field of all records. If it is nested, or has several types, its cells are JSON."""
+    """A field of all records. If it is nested, or has several types, its cells are JSON.
 
-    def __init__(self, name: str, types: set[str]) -> None:
+    All pages pass through `add` before the first one passes through `cells_of`.
+    """
+
+    def __init__(self, name: str) -> None:
         self.name = name
-        self.type = "json" if len(types) > 1 else next(iter(types), "str")
         self.profile = ColumnProfile(name, _NO_OPTIONS)
         self.become_null = 0
-        self._is_respelled = False  # a load strips every cell that is not text, and completes the zones of times
+        self._types: set[str] = set()
 
-    def cells_of(self, records: Sequence[dict[str, Any]]) -> list[str]:
-        cells = []
-        for record in records:
-            value = record.get(self.name)
-            if value is None:
-                cell = ""
-            elif self.type in ("str", "number"):
-                cell = value
-            else:
-                cell = _json_text(value)
-            if not cell and (value is not None or self.name not in record):
-                self.become_null += 1
-            cells.append(cell)
+    @property
+    def type(self) -> str:
+        return "json" if len(self._types) > 1 else next(iter(self._types), "str")
+
+    def add(self, values: list[Any], missing: int) -> _FieldTexts:
+        """Note the types of a page's values, and convert them to text."""
+        types = {_JSON_TYPES[kind] for kind in set(map(type, values)) - {NoneType}}
+        self._types |= types
+        if types == {"str"}:
+            return _FieldTexts(values, True, missing)
+        if types == {"bool"}:
+            return _FieldTexts(list(map(_BOOLEAN_TEXTS.get, values)), False, missing)
+        text_of = str if types == {"number"} else _json_text
+        return _FieldTexts([None if value is None else text_of(value) for value in values], False, missing)
+
+    def cells_of(self, field: _FieldTexts) -> list[str]:
+        texts = field.texts
+        if field.are_strings and self.type == "json":
+            texts = [None if text is None else encode_basestring(text) for text in texts]
+        self.become_null += field.missing + texts.count("")
+        cells = [text or "" for text in texts]
         self.profile.add(cells, range(len(cells)))
-        if self.type == "str":
-            self._is_respelled |= cells != list(map(str.strip, cells)) or any(map(SHORT_OFFSET.search, cells))
-        elif self.type == "number" and not all(map(_fits_float_column, cells)):
-            self.type = "json"  # which has the same cells for numbers
+        if self.type == "number" and self.profile.text_cells and not all(map(_fits_float_column, cells)):
+            self._types = {"json"}  # which has the same cells for numbers
         return cells
 
     @property
@@ -291,7 +337,7 @@ class _CsvColumn:
         if self.type == "bool" or inferred == "str":
             return ""
         has_null_words = bool(self.profile.missing.keys() & (MISSING - {""}))
-        return "" if inferred in TIME_TYPES and not has_null_words and not self._is_respelled else "str"
+        return "" if inferred in TIME_TYPES and not has_null_words and not self.profile.has_respelled_times else "str"
 
 
 def _fits_float_column(cell: str) -> bool:
@@ -307,13 +353,13 @@ def _fits_float_column(cell: str) -> bool:
 def _json_text(value: Any) -> str:
     """Like `json.dumps`, but numbers keep their digits."""
     if isinstance(value, NumberText):
-        return value
+        return str(value)  # the spool takes no subclass
     if isinstance(value, list):
         return "[" + ",".join(map(_json_text, value)) + "]"
     if isinstance(value, dict):
         members = [f"{encode_basestring(name)}:{_json_text(member)}" for name, member in value.items()]
         return "{" + ",".join(members) + "}"
-    return json.dumps(value, ensure_ascii=False)
+    return encode_basestring(value) if isinstance(value, str) else json.dumps(value)
 
 
 def _type_warnings(declared: dict[str, str]) -> list[str]:

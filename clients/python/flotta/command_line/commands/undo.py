@@ -94,9 +94,8 @@ def undo(
         writer = UndoWriter(client, table)
         run = Undo(writer, ignored_prefixes(live.table_id), display.show_row)
         try:
-            if not dry_run and not writer.can_keep_creation_times():
+            if not dry_run and not writer.keeps_times:
                 _accept_new_times(live, compare())
-                writer.keeps_creation_times = False
             run.run(compare(), dry_run=dry_run, before_ms=before_ms)
         except BaseException as error:
             display.show_interruption()

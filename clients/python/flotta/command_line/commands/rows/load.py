@@ -32,7 +32,7 @@ from flotta.bulk.unpacking import unpacked
 from flotta.command_line import record_flags
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
-from flotta.command_line.declarations import Argument, Option
+from flotta.command_line.declarations import Argument, Option, OptionGroup
 from flotta.command_line.support import Exit, duration_ms, explained, fail, find, gateway_hint
 from flotta.errors import FlottaError
 
@@ -44,40 +44,13 @@ _Source = Annotated[
 
 def load(
     source: _Source,
-    key: record_flags.Key = None,
-    tag: record_flags.Tag = "",
-    types: record_flags.Types = None,
-    nulls: record_flags.Nulls = None,
-    separator: record_flags.Separator = "",
-    decimal_mark: record_flags.DecimalMark = "",
-    header_line: record_flags.HeaderLine = 0,
-    no_quotes: record_flags.NoQuotes = False,
-    columns: record_flags.Columns = None,
-    skip_first: record_flags.SkipFirst = 0,
-    skip_last: record_flags.SkipLast = 0,
-    zone: record_flags.Zone = "",
-    keep_empty: record_flags.KeepEmpty = False,
-    keep_headers: record_flags.KeepHeaders = False,
-    skip_headers: record_flags.SkipHeaders = False,
-    comment: record_flags.Comment = "",
-    unescape: record_flags.Unescape = False,
-    first_row: record_flags.FirstRow = 1,
-    expire_from: record_flags.ExpireFrom = "",
-    ttl: record_flags.Ttl = None,
-    encoding: Annotated[
-        str,
-        Option("--encoding", metavar="NAME", help="Encoding of a file without a byte order mark, such as cp1252."),
-    ] = "utf-8",
+    options: Annotated[RecordOptions, OptionGroup(record_flags.record_options)],
     state: Annotated[
         Path | None,
         Option("--state", metavar="PATH", help="Progress file, for resuming. Default: FILE.loading."),
     ] = None,
     check: Annotated[
         bool, Option("--check", help="Validate the file without loading it; stops at the first error.")
-    ] = False,
-    as_is: Annotated[
-        bool,
-        Option("--as-is", help="Accept short records, and what looks like a total, a comment or a changed cell."),
     ] = False,
     if_absent: Annotated[bool, Option("--if-absent", help="Skip rows whose keys already exist.")] = False,
     replace: Annotated[bool, Option("--replace", help="Overwrite keys that have a different value.")] = False,
@@ -110,31 +83,6 @@ def load(
         flotta load users.csv --check
         flotta load users.csv --table users --if-absent
     """
-    options = RecordOptions(
-        key=record_flags.parse_names("--key", key),
-        tag=tag,
-        types=record_flags.parse_types(types or ()),
-        nulls=frozenset(nulls or ()),
-        separator=record_flags.parse_separator(separator),
-        decimal_mark=record_flags.parse_decimal_mark(decimal_mark),
-        header_line=header_line,
-        encoding=encoding,
-        as_is=as_is,
-        no_quotes=no_quotes,
-        columns=record_flags.parse_names("--columns", columns),
-        skip_first=skip_first,
-        skip_last=skip_last,
-        zone=record_flags.parse_zone(zone),
-        keep_empty=keep_empty,
-        keep_headers=keep_headers,
-        skip_headers=skip_headers,
-        comment=comment,
-        unescape=unescape,
-        first_row=first_row,
-        expire_from=expire_from,
-        ttl_ms=record_flags.parse_ttl_ms(ttl),
-    )
-    record_flags.check_combination(options)
     request = _LoadRequest(
         source=source,
         options=options,
@@ -232,8 +180,8 @@ class _Load:
             loading = self._new_loading(client, records)
             with _with_advice(loading, self._journal, self._progress):
                 loading.run(rows)
-        if loading.outliving:
-            rows_text = count(loading.outliving, "row")
+        if loading.unwritten.outliving:
+            rows_text = count(loading.unwritten.outliving, "row")
             _print_warnings([f"the table keeps a later expiry, or none, for {rows_text}; --replace uses the file's"])
         _print_result(loading, self._report, if_absent, request.json)
 
@@ -309,14 +257,14 @@ def _print_warnings(warnings: Iterable[str]) -> None:
 
 def _print_result(loading: Loading, report: dict[str, Any], if_absent: bool, json_: bool) -> None:
     if json_:
-        facts = {"rows": loading.rows, "before": loading.resumed_at, "expired": loading.expired}
+        facts = {"rows": loading.rows, "before": loading.resumed_at, "expired": loading.unwritten.expired}
         if if_absent:
-            facts["skipped"] = loading.skipped
+            facts["skipped"] = loading.unwritten.skipped
         print(json.dumps(facts | report))
         return
     before = f", {loading.resumed_at} of them loaded earlier" if loading.resumed_at else ""
-    expired = f"; {loading.expired} skipped as already expired" if loading.expired else ""
-    skipped = f"; {loading.skipped} skipped because the key exists" if if_absent else ""
+    expired = f"; {loading.unwritten.expired} skipped as already expired" if loading.unwritten.expired else ""
+    skipped = f"; {loading.unwritten.skipped} skipped because the key exists" if if_absent else ""
     print(f"{count(loading.rows, 'row')}{before}{expired}{skipped}")
 
 
