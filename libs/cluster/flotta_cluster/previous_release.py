@@ -13,7 +13,7 @@ line of 0.10.0 takes them for outdated.
 
 These branches are for servers of 0.10.0:
 
-- `UndoWriter.can_keep_creation_times` in the SDK takes INVALID_ARGUMENT for a missing step `restore`.
+- `can_set_times` in the SDK takes INVALID_ARGUMENT for the missing steps `restore` and `put_until`.
 - `_CANNOT_DECLARE` in the SDK has `AlreadyExistsError`, with which they refuse to change an index.
 - `flotta_admin/operations/sign_outs.py` goes on without `Gateways.MergeEndedSessions`.
 - `flotta_embedded/database/membership.py` sends only the name to a leader that lacks the newer command.

@@ -67,9 +67,10 @@ class PortableGateway(socketserver.ThreadingTCPServer):
                 if key not in self.rows:
                     return pb.GetResponse(status={"code": pb.Status.NOT_FOUND})
                 return pb.GetResponse(status=OK, kv={"key": key, "value": self.rows[key]})
-            case "Batch":
-                items = kv_pb2.BatchRequest.FromString(request).items
-                return kv_pb2.BatchResponse(results=[{"put": self._put(item.put)} for item in items])
+            case "Commit":
+                steps = txn_pb2.CommitRequest.FromString(request).txn.success
+                self.rows.update((step.put.key, step.put.value) for step in steps if step.HasField("put"))
+                return txn_pb2.CommitResponse(status=OK, succeeded=True)
             case "Scan":
                 return kv_pb2.ScanResponse(status=OK, entries=rows)
             case "OpenTables":

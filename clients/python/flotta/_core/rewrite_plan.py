@@ -6,11 +6,11 @@ Invariant: a new value is written only on condition that the row still has the v
 from __future__ import annotations
 
 import json
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from flotta_cluster.hashing import has_tags, table_key_hash, table_of
+from flotta_cluster.hashing import has_tags, table_of
 from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.ranges import after_prefix
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
@@ -21,9 +21,6 @@ from flotta._core.typed.long_numbers import fits_float, has_same_digits, may_rou
 from flotta._core.values import Values
 from flotta.errors import InvalidArgumentError
 from flotta.models import Entry, Page
-
-BATCH_ROWS_MAX = 1_000
-BATCH_BYTES_MAX = 1 << 20  # the shard's other writes wait behind a batch
 
 
 class Edit(NamedTuple):
@@ -92,41 +89,6 @@ def _non_integers(data: bytes) -> Counter[str]:
     numbers: list[str] = []
     json.loads(data.decode(), parse_float=numbers.append)
     return Counter(numbers)
-
-
-class Placement(NamedTuple):
-    """How a table places its keys, as a commit's response last reported it."""
-
-    table_id: str = ""
-    shards: int = 1
-
-    def group(self, edits: list[Edit]) -> list[list[Edit]]:
-        """Batches of bounded size, each within one shard."""
-        if self.shards == 1:
-            return _limit_size(edits)
-        by_shard: dict[int, list[Edit]] = defaultdict(list)
-        for edit in edits:
-            by_shard[table_key_hash(self.table_id, edit.stored.key) % self.shards].append(edit)
-        return [batch for group in by_shard.values() for batch in _limit_size(group)]
-
-    def divide(self, edits: list[Edit]) -> list[list[Edit]]:
-        """Smaller batches for one that failed: by shard if it spans several, or else by bisection."""
-        batches = self.group(edits)
-        return batches if len(batches) > 1 else _halves(edits)
-
-
-def _limit_size(edits: list[Edit]) -> list[list[Edit]]:
-    if not edits:
-        return []
-    fits = len(edits) <= BATCH_ROWS_MAX and sum(len(edit.value) for edit in edits) <= BATCH_BYTES_MAX
-    if fits or len(edits) == 1:
-        return [edits]
-    return [batch for half in _halves(edits) for batch in _limit_size(half)]
-
-
-def _halves(edits: list[Edit]) -> list[list[Edit]]:
-    middle = len(edits) // 2
-    return [half for half in (edits[:middle], edits[middle:]) if half]
 
 
 class EditCommits:

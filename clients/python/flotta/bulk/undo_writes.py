@@ -69,7 +69,7 @@ class UndoWriter:
             while pending:
                 pending = self._write(pending, results)
         except FlottaError as error:
-            results = dict.fromkeys(pending, error) | results
+            results = {**dict.fromkeys(pending, error), **results}
         return [results[arguments.one_key(request.key)] for request in requests]
 
     def _write(self, requests: _Requests, results: _Results) -> _Requests:

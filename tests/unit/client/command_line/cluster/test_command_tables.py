@@ -20,7 +20,7 @@ from tests.harness.loop_thread import LoopThread
 @pytest.fixture
 def gateway() -> Iterator[FakeGateway]:
     with LoopThread() as loop:
-        gateway = loop.run(FakeGateway().start())
+        gateway = loop.run(FakeGateway(knows_commits=True).start())
         yield gateway
         loop.run(gateway.kill())
 
@@ -157,7 +157,7 @@ def test_load_cannot_resume_in_another_table(shell: Shell, gateway: FakeGateway,
     shell.run("table create events")
     monkeypatch.setattr(plan, "LOAD_BATCH_ROWS_MAX", 2)
     (tmp_path / "rows.csv").write_text("key,value\na,1\nb,2\nc,3\n")
-    gateway.tables.rows["orders"].script = [*[None] * 4, gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="long")]
+    gateway.commits.script = [None, gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="long")]
     assert "line 4: long" in shell.run("load rows.csv --table orders --replace", code=2).stderr
     for line in ("load rows.csv", "load rows.csv --table events"):
         assert "another table, or one that has been dropped" in shell.run(line, code=2).stderr
