@@ -73,6 +73,10 @@ impl Ledger {
         self.parts.iter().any(|part| part.has_ranges)
     }
 
+    pub fn locks_ranges_since(&self, revision: u64) -> bool {
+        self.parts.last().is_some_and(|part| part.has_ranges && part.vote >= revision)
+    }
+
     pub fn is_full(&self) -> bool {
         let bytes: u64 = self.parts.iter().map(|part| u64::from(part.size)).sum();
         self.parts.len() >= PARTS_MAX || bytes >= PARTS_BYTES_MAX

@@ -222,6 +222,7 @@ impl<'h> Run<'h> {
         for entry in entries {
             let before_ms = self.now_ms;
             let writes_before = self.rows.writes;
+            let revision = self.revision();
             self.now_ms = before_ms.max(stamp_ms(entry));
             match self.apply_other(entry) {
                 Ok(answer) => self.answers.extend(answer.map(|answer| (self.count, answer))),
@@ -233,9 +234,8 @@ impl<'h> Run<'h> {
                 Err(failure) => return Err(failure),
             }
             self.count += 1;
-            // Python checks the locks of queries, for one entry at a time.
-            let may_have_locked_queries = self.has_changed_locks && self.ledger.has_range_locks();
-            if may_have_locked_queries || self.rows.bytes > RUN_BYTES_MAX {
+            // Python checks the following entries against the new locks of queries.
+            if self.ledger.locks_ranges_since(revision) || self.rows.bytes > RUN_BYTES_MAX {
                 break;
             }
         }

@@ -11,10 +11,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import lru_cache
+from itertools import takewhile
 from typing import Any, Final, cast
 
 from flotta_native import AppliedRun, Applier
-from flotta_proto.flotta.cross_shard_pb2 import Verdict
+from flotta_proto.flotta.cross_shard_pb2 import Decide, Verdict
 from flotta_replica.api import BulkResult, Command, LiveView, View
 from flotta_replica.codec import NAME_AT, encode_value, wire_of
 from flotta_replica.dedup import row_key
@@ -29,6 +30,8 @@ from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.shard_state import ShardState, Stage, applier_of, decode_state, encode_state
 from flotta_storage.core.write_runs import WriteResults
 from flotta_storage.core.writes import EXTENDED_WRITE, WRITE, WriteKind, WriteResult, decode_write
+from flotta_storage.cross_shard.home_commands import DECIDE
+from flotta_storage.cross_shard.part_commands import FINISH
 from flotta_storage.indexes.maintenance import IndexedWrites, entry_writes, first_obstacle
 from flotta_storage.indexes.refusals import REFUSALS
 from flotta_storage.indexes.run_checks import all_fit, passes_unique, replaced_rows
@@ -50,6 +53,10 @@ def apply_run(view: View, kept: KeptRows, payloads: Sequence[bytes], revision: i
     has_range_locks = any(part.has_ranges for part in decode_ledger(kept[keys.LEDGER_KEY]).parts)
     is_checked_alone = has_range_locks or isinstance(view, CorruptView)
     if is_checked_alone or (catalog.unique and (_name_of(payloads[0]) != WRITE or _is_extended_write(payloads[0]))):
+        if unchecked := list(takewhile(_needs_no_check, payloads)):
+            made = _apply(view, kept, unchecked, revision, now_ms)
+            _add_index_entries(view, catalog, made, _indexed_writes(catalog, made))
+            return made
         payloads = payloads[:1]
     made = _apply(view, kept, payloads, revision, now_ms)
     written = _indexed_writes(catalog, made)
@@ -59,8 +66,7 @@ def apply_run(view: View, kept: KeptRows, payloads: Sequence[bytes], revision: i
             written = _indexed_writes(catalog, made)
         if (refused := _refusal(view, kept, payloads[0], revision, made)) is not None:
             return refused
-    if catalog.indexes:
-        _add_index_entries(view, catalog, made, written)
+    _add_index_entries(view, catalog, made, written)
     return made
 
 
@@ -168,11 +174,22 @@ def _refusal(view: View, kept: KeptRows, payload: bytes, revision: int, made: Bu
 
 
 def _add_index_entries(view: View, catalog: IndexCatalog, made: BulkResult, written: IndexedWrites) -> None:
+    if not catalog.indexes:
+        return
     for entry, value in entry_writes(catalog, view.multi_get, written).items():
         if value is None:
             made.deletes.append(entry)
         else:
             made.puts.append((entry, value))
+
+
+def _needs_no_check(payload: bytes) -> bool:
+    """Whether no index or query can object: a finish was checked as a prepare, and many decides write no row."""
+    name = _name_of(payload)
+    if name != DECIDE:
+        return name == FINISH
+    decide = Decide.FromString(_arguments_of(payload))
+    return decide.has_conflict or not decide.txn.success
 
 
 def _is_extended_write(payload: bytes) -> bool:

@@ -8,7 +8,7 @@ that cannot take a decide logs it as declined, or answers `locked`, which says n
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
+from functools import cache, partial
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
@@ -41,7 +41,7 @@ from flotta_storage.cross_shard.home_commands import decide_payloads
 from flotta_storage.cross_shard.part_commands import PARTS_MAX, finish_payload, prepare_payloads
 from flotta_storage.cross_shard.rivals import WAIT_MS, wait_for_younger
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.replicas.stamps import upkeep_stamp_ms
+from flotta_storage.replicas.stamps import StampSource, upkeep_stamp_ms
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer
@@ -87,13 +87,15 @@ class PartRequests:
         shards = self._shards
         at_once = list[Reply]()
         by_shard: dict[Replica, list[_Entry]] = {}
+        gates: dict[Replica, WriteGate] = {}
+        stamp_of = cache(shards.stamps.of)
         for request in requests:
-            admitted = shards.admit(request, has_key=False, any_epoch=True)
+            admitted = shards.admit(request, has_key=False, any_epoch=True, gates=gates)
             if isinstance(admitted, Reply):
                 at_once.append(admitted)
                 continue
             replica, _, gate = admitted
-            entry = self._entry(request, replica, gate, has_waited=has_waited)
+            entry = self._entry(request, replica, gate, stamp_of, has_waited=has_waited)
             if isinstance(entry, Reply):
                 at_once.append(entry)
             elif shards.budget.take(entry.size):
@@ -107,7 +109,9 @@ class PartRequests:
             done = partial(self._done, replica, entries, answer)
             shards.groups.propose_many_with(replica.group, [entry.payload for entry in entries], done, timeout_ms)
 
-    def _entry(self, request: Operation, replica: Replica, gate: WriteGate, *, has_waited: bool) -> _Entry | Reply:
+    def _entry(
+        self, request: Operation, replica: Replica, gate: WriteGate, stamp_of: StampSource, *, has_waited: bool
+    ) -> _Entry | Reply:
         if request.kind == RENEW_PART:
             return self._renew(request, replica)
         try:
@@ -115,9 +119,8 @@ class PartRequests:
         except DecodeError:
             return replies.refused(request, Refusal("value", "the part of the transaction is malformed"))
         asked.DiscardUnknownFields()
-        stamps = self._shards.stamps
         if isinstance(asked, Finish):
-            return _Entry(request, finish_payload(upkeep_stamp_ms(stamps.of, replica), asked.SerializeToString()))
+            return _Entry(request, finish_payload(upkeep_stamp_ms(stamp_of, replica), asked.SerializeToString()))
         if refusal := _malformed(request, asked):
             return replies.refused(request, refusal)
         checked = self._check_part(request, replica, gate, asked)
@@ -138,7 +141,7 @@ class PartRequests:
             asked.is_declined = declined is not None
             if asked.is_declined:
                 asked.ClearField("txn")  # it may have steps that a replica does not know
-            stamp_ms = stamps.of(replica) if asked.request_id else upkeep_stamp_ms(stamps.of, replica)
+            stamp_ms = stamp_of(replica) if asked.request_id else upkeep_stamp_ms(stamp_of, replica)
             may_wait = bool(asked.queries and asked.votes) and not has_waited
             return _Entry(request, decide_payloads[version](stamp_ms, _for_log(asked, gate)), declined, may_wait)
         if asked.group != replica.group:
@@ -147,7 +150,7 @@ class PartRequests:
             declined = Verdict(kind=Verdict.STALE, is_locked=True)
         if declined is not None:
             return replies.done(request, declined.SerializeToString())
-        stamp_ms = stamps.of(replica) if asked.txn.success else upkeep_stamp_ms(stamps.of, replica)
+        stamp_ms = stamp_of(replica) if asked.txn.success else upkeep_stamp_ms(stamp_of, replica)
         return _Entry(request, prepare_payloads[version](stamp_ms, _for_log(asked, gate)))
 
     def _check_part(

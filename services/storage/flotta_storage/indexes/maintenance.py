@@ -65,9 +65,11 @@ def first_obstacle(overlay: Overlay, writes: Writes, now_ms: int) -> WriteObstac
     catalog = read_catalog(overlay)
     parts = rows_under(writes, keys.PART_PREFIX)
     rows = rows_of_part(parts[0][1]) if parts else rows_under(writes, keys.DATA_PREFIX)
+    if not rows:
+        return None
     if catalog.checking and (obstacle := find_obstacle(overlay, catalog.checking, dict(rows), now_ms)):
         return obstacle
-    if rows and (locks := read_query_locks(overlay, read_ledger(overlay))):
+    if locks := read_query_locks(overlay, read_ledger(overlay)):
         entries = EntryRanges(changed_entries(UncachedView(overlay), catalog, rows))
         if vote := blocking_query(locks, catalog, entries):
             return WriteObstacle(vote=vote)

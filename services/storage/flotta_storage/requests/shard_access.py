@@ -112,11 +112,18 @@ class ShardAccess:
         needs_full_voter = replica.group in self.needing_full_voters
         return self.hints.full_quorum(replica.shard_id, replica.machine.members(), needs_full_voter=needs_full_voter)
 
-    def admit(self, request: Operation, *, has_key: bool = True, any_epoch: bool = False) -> Reply | OpenShard:
+    def admit(
+        self,
+        request: Operation,
+        *,
+        has_key: bool = True,
+        any_epoch: bool = False,
+        gates: dict[Replica, WriteGate] | None = None,
+    ) -> Reply | OpenShard:
         """The shard, if it is led here, with its write gate; otherwise the reply that refuses the request.
 
         `has_key` False: whether the request belongs here does not depend on its key. `any_epoch`: nor on its epoch,
-        which the log checks."""
+        which the log checks. `gates` is shared by requests that are all admitted before one is proposed."""
         replica = self.replicas.of_shard(request.shard_id)
         state = replica.state() if replica is not None else None
         if replica is None or state is None:
@@ -127,7 +134,11 @@ class ShardAccess:
             is_here = any_epoch or (not state.sealed and request.epoch in (0, state.epoch))
         if not is_here:
             return replies.moved(request, self.hints)
-        gate = self.gate(replica, state)
+        if gates is None:
+            gates = {}
+        if replica not in gates:
+            gates[replica] = self.gate(replica, state)
+        gate = gates[replica]
         if gate.role is None or not gate.is_leader:
             return replies.not_leader(request, self.hints, gate.role)
         kind = KINDS[request.kind]

@@ -227,3 +227,33 @@ def test_too_much_to_read_is_refused(shard, step, monkeypatch):
     assert shard.check("decide", blue(first)) == "holds"
     second = shard.book(B)
     assert shard.check(step, blue(first, second)) == "refused"
+
+
+def test_finishes_share_one_write_while_a_range_is_locked():
+    shard = Shard()
+    green = pb.IndexCompare(index_id=1, start=b"s:green#", end=b"s:green$", digest=digest_of_rows([]))
+    assert shard.check("prepare", green) == "holds"
+    votes = [shard.apply(shard.payload("prepare", txn=booking(key, "blue")))[0].vote for key in (A, B, C)]
+    _, *parts = read_ledger(shard.machine.view()).parts
+    finishes = [
+        pb.Finish(attempt_id=part.attempt_id, decision={"votes": [vote]})
+        for part, vote in zip(parts, votes, strict=True)
+    ]
+    finishes[1].ClearField("decision")
+    writes_before = shard.machine.version
+    shard.apply(*(finish_payload(shard.now_ms, finish.SerializeToString()) for finish in finishes))
+    assert shard.machine.version == writes_before + 1
+    assert shard.check("decide", blue((A, votes[0].revision), (C, votes[2].revision))) == "holds"
+    assert list(shard.machine.view().scan(keys.PENDING_ENTRY_PREFIX, keys.PENDING_ENTRY_PREFIX + b"\xff")) == []
+
+
+def test_decides_without_rows_share_one_write_while_a_range_is_locked():
+    shard = Shard()
+    assert shard.check("prepare", blue()) == "holds"
+    queries = [blue(), blue((A, 1)), blue()]
+    writes_before = shard.machine.version
+    results = shard.apply(
+        *(shard.payload("decide", query) for query in queries), shard.payload("decide", txn=booking(A, "blue"))
+    )
+    assert list(map(summary, results)) == ["holds", "conflict", "holds", "locked"]
+    assert shard.machine.version == writes_before + 2

@@ -90,11 +90,20 @@ def blocker(view: View, ledger: Ledger, wanted: Footprint, now_ms: float = math.
             if lock_row := _first_lock(view, start, end, read_ms, reverse=False):
                 return _first_holder(lock_row.value)
     if wanted.writes or wanted.clears:
-        for part in ledger.parts:
-            if part.has_ranges and _hits(_ranges_of(view, part.vote), wanted.writes, wanted.clears):
-                return part.vote
-            if part.has_ranges and wanted.clears and view.get(query_lock_key(part.vote)) is not None:
-                return part.vote  # a clear does not read its rows, so their entries are unknown
+        return _range_blocker(view, ledger, wanted)
+    return 0
+
+
+def _range_blocker(view: View, ledger: Ledger, wanted: Footprint) -> int:
+    votes = [part.vote for part in ledger.parts if part.has_ranges]
+    if not votes:
+        return 0
+    rows = view.multi_get([keys.RANGE_LOCK_PREFIX + _VOTE.pack(vote) for vote in votes])
+    for vote, row in zip(votes, rows, strict=True):
+        if row is not None and _hits(_decode_ranges(row), wanted.writes, wanted.clears):
+            return vote
+        if wanted.clears and view.get(query_lock_key(vote)) is not None:
+            return vote  # a clear does not read its rows, so their entries are unknown
     return 0
 
 
@@ -147,9 +156,8 @@ def _first_lock(view: View, start: bytes, end: bytes, read_ms: float | None, *, 
     return next((_LockRow(key, row) for key, row in rows if read_ms is None or _blocks_reads(row, read_ms)), None)
 
 
-def _ranges_of(view: View, vote: int) -> list[Range]:
-    row = view.get(keys.RANGE_LOCK_PREFIX + _VOTE.pack(vote))
-    return [] if row is None else [(start, end) for start, end in decode_value(row)]
+def _decode_ranges(row: bytes) -> list[Range]:
+    return [(start, end) for start, end in decode_value(row)]
 
 
 def _intersect(first: Collection[bytes], second: Collection[bytes]) -> bool:
