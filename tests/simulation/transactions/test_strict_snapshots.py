@@ -3,7 +3,7 @@
 import pytest
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta import storage_pb2 as pb
-from flotta_proto.flotta.txn_pb2 import OpenTablesRequest, ScanRequest
+from flotta_proto.flotta.txn_pb2 import CloseRequest, OpenTablesRequest, ScanRequest
 from flotta_proto.flotta.txn_pb2_grpc import SnapshotsStub
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
@@ -196,3 +196,17 @@ def test_each_table_needs_read_permission(node):
     requests = [OpenTablesRequest(tables=tables, strict=True) for tables in (["a"], ["a", "b"], [])]
     codes = [users.call("app", SnapshotsStub, "OpenTables", request).status.code for request in requests]
     assert codes == [Status.OK, Status.PERMISSION_DENIED, Status.INVALID_ARGUMENT]
+
+
+def test_waiting_readers_share_one_view_of_each_shard(node, monkeypatch):
+    keys = two_keys(node)
+    open_view, opened = Views._open_view, []
+    monkeypatch.setattr(Views, "_open_view", lambda *arguments: opened.append(open_view(*arguments)))
+    tasks = [node.cluster.begin(opening(node)) for _ in range(50)]
+    node.cluster.wait(500)
+    first, *others = (task.result().snapshots[0] for task in tasks)
+    assert len(opened) <= 4  # two shards, and the calls may arrive around a tick
+    node.cluster.call(SnapshotsStub, "Close", CloseRequest(snapshot=first))
+    node.cluster.run(putting(node, keys[0]))
+    assert read(node, first, *keys) == REFUSED
+    assert [read(node, snapshot, *keys) for snapshot in others] == [[b"old", b"old"]] * 49

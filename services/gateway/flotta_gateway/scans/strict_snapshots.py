@@ -20,27 +20,29 @@ from flotta_proto.flotta.txn_pb2 import Snapshot
 from flotta_gateway.core.scans import Residue, missing_residues
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.node_call import RequestFailed, Submit
-from flotta_gateway.scans.snapshots import SnapshotShards, TableSnapshots
-from flotta_gateway.scans.view_calls import ViewOpening, owner_of, too_many_views
+from flotta_gateway.scans.shared_snapshots import SharedSnapshots
+from flotta_gateway.scans.snapshots import SnapshotShards, TableViews
+from flotta_gateway.scans.view_calls import ViewOpening, close_leases, too_many_views
 
 TICK_MS: Final = 100
 _REFUSALS: Final = (KvCode.PRECONDITION_FAILED, KvCode.RATE_LIMITED)
 
 
-class StrictSnapshots(TableSnapshots):
+class StrictSnapshots(SharedSnapshots):
     """Opens strict snapshots, whose shards all show the same instant."""
 
     _round_ms = 0.0  # when the latest round begins
     _took_ms = 0.0  # how long the latest snapshot took
 
     async def open_strict(self, tables: Sequence[str], deadline_ms: float, client: str) -> list[Snapshot]:
-        """A snapshot of each table. Shards get all the time that a pause may take, because it ends with their
-        confirmation anyway, and one that ends too early has delayed the writers in vain. The caller counts the request
-        against the limits of its credential."""
-        await self._wait_for_round()
+        """Like `open_shared`, with a part without a view for each shard that is left out."""
+        return list(map(_with_gaps, await self.open_shared(tables, deadline_ms, client)))
+
+    async def _open_round(self, tables: Sequence[str], owners: Sequence[int], deadline_ms: float) -> list[TableViews]:
+        """Shards get all the time that a pause may take, because it ends with their confirmation anyway, and one that
+        ends too early has delayed the writers in vain."""
         left_ms = max(int(deadline_ms - self._clock.monotonic_ms()), 1)  # 0 would ask for a view that is not strict
-        pause_ms = min(left_ms, WRITE_PAUSE_MS_MAX)
-        request = pb.Operation(kind=pb.OPEN_VIEW, pause_ms=pause_ms, view_owners=[owner_of(client)])
+        request = pb.Operation(kind=pb.OPEN_VIEW, pause_ms=min(left_ms, WRITE_PAUSE_MS_MAX), view_owners=owners)
         with ViewOpening(self._routing) as opening:
             return await self._open_paused(opening, tables, request)
 
@@ -58,32 +60,34 @@ class StrictSnapshots(TableSnapshots):
             call.is_counted = False  # a table with more shards than the credential's rate would never get a snapshot
         self._dispatcher.submit_to_shards(calls)
 
-    async def _open_paused(self, opening: ViewOpening, tables: Sequence[str], request: pb.Operation) -> list[Snapshot]:
+    async def _open_paused(
+        self, opening: ViewOpening, tables: Sequence[str], request: pb.Operation
+    ) -> list[TableViews]:
         began_ms = self._clock.monotonic_ms()
         pause_ms = request.pause_ms
         until_ms = began_ms + pause_ms * 0.6
         submit = self._submit_uncounted
         opened = await asyncio.gather(*(self._open_views(opening, name, request, until_ms, submit) for name in tables))
-        snapshots = [table.snapshot() for table in opened]
-        if not all(part.view for snapshot in snapshots for part in snapshot.parts):
+        views = [view for table in opened for view in table.views]
+        if not all(view.part.view for view in views):
             raise too_many_views()
         refusals = [failure for table in opened for failure in table.failures if failure.code in _REFUSALS]
         if refusals:
             raise RequestFailed(refusals[0])
-        parts = [part for snapshot in snapshots for part in snapshot.parts]
-        for part, answer in zip(parts, await self._confirm(parts, self._clock.monotonic_ms() + pause_ms), strict=True):
+        answers = await self._confirm([view.part for view in views], self._clock.monotonic_ms() + pause_ms)
+        for view, answer in zip(views, answers, strict=True):
             if answer is None:
-                self._discard([part])
-                part.view = 0
+                close_leases(self._routing, [(view.part, view.leases)])
+                view.part.view = 0
             else:
-                part.expired_ms = int.from_bytes(answer)
+                view.part.expired_ms = int.from_bytes(answer)
         self._took_ms = min(self._clock.monotonic_ms() - began_ms, pause_ms)
-        return [_with_gaps(snapshot) for snapshot in snapshots]
+        return [TableViews([view for view in table.views if view.part.view], []) for table in opened]
 
 
 def _with_gaps(snapshot: Snapshot) -> Snapshot:
     """The confirmed parts, and parts without a view for all other keys."""
-    parts = [part for part in snapshot.parts if part.view]
+    parts = list(snapshot.parts)
     gaps = missing_residues([(part.shard_index, part.shard_count) for part in parts]) if parts else [(0, 1)]
     return Snapshot(parts=parts + [Snapshot.Part(shard_index=index, shard_count=count) for index, count in gaps or ()])
 

@@ -77,6 +77,11 @@ class OpenedView(NamedTuple):
     part: Snapshot.Part
     reply: pb.ViewOpened
 
+    @property
+    def leases(self) -> Sequence[int]:
+        """The number of each owner's lease; 0: the node has refused it."""
+        return self.reply.leases or [self.reply.view]
+
 
 def close_leases(routing: Routing, leases: Iterable[tuple[Snapshot.Part, Iterable[int]]]) -> None:
     """Close leases that no client has got, without waiting. Each part comes with the numbers to close."""
@@ -125,7 +130,7 @@ class ViewOpening:
 
     def discard(self) -> None:
         """Close the views that were opened so far."""
-        close_leases(self._routing, ((part, reply.leases or [reply.view]) for part, reply in self._views))
+        close_leases(self._routing, ((view.part, view.leases) for view in self._views))
         self._views = []
 
     def _take(self, waiting: asyncio.Future[OpenedView | Failure], answer: tuple[str, pb.Reply] | Failure) -> None:

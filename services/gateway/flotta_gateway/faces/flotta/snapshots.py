@@ -71,7 +71,7 @@ class SnapshotsService(SnapshotsServicer):
 
     async def _open_cut(self, tables: list[str], deadline_ms: float, client: str) -> list[Snapshot]:
         await self._admit(tables, deadline_ms)
-        return await self._cuts.open_cut(tables, deadline_ms, client)
+        return await self._cuts.open_shared(tables, deadline_ms, client)
 
     async def _open_strict(self, tables: list[str], deadline_ms: float, client: str) -> list[Snapshot]:
         await self._admit(tables, deadline_ms)
