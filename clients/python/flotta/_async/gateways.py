@@ -158,8 +158,10 @@ class AsyncGateways(ClientState):
         table: str = DEFAULT_TABLE,
         metadata: Metadata = (),
         waits: bool = False,
+        keeps_place: bool = False,
     ) -> Any:
-        """The answer to a message, from the first gateway that gives one. `waits`: that may take minutes."""
+        """The answer to a message, from the first gateway that gives one. `waits`: that may take minutes.
+        `keeps_place`: it counts for admission even while its gateway has parked it."""
         if not waits and (attempts.flow is not None or self.is_busy()):
             await self.admission.admit(flow_key(table, method.path), attempts)
         has_begun = attempts.has_begun
@@ -194,7 +196,7 @@ class AsyncGateways(ClientState):
                 call = Rpc(kind, method.path, body, attempts.deadline_s, authorization, metadata, flow)
                 call.may_fail_over = is_safe
                 call.on_late_reply = attempts.on_late_reply
-                if place is not None:
+                if place is not None and not keeps_place:
                     call.on_parked = partial(self.admission.vacate, place)
                 if failovers > len(self._addresses):  # all gateways may be cut off, or by now only this one
                     call.failover_delay_s = FAILOVER_BACKOFF_S * (failovers - len(self._addresses))

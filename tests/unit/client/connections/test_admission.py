@@ -109,6 +109,12 @@ async def test_parked_requests_hold_no_place(client, gateway, start):
     assert await gateway.answer() == ["Get"] * WINDOW
 
 
+async def test_parked_openings_of_snapshots_keep_their_places(client, gateway, start):
+    await start(client.table("t").snapshot().__aenter__() for _ in range(2 * WINDOW))
+    assert [rpc.on_parked for rpc in gateway.open] == [None] * WINDOW
+    assert await gateway.answer() == ["OpenTables"] * WINDOW
+
+
 async def test_snapshots_finish_before_new_ones_open(client, gateway, start):
     async def read():
         async with client.table("t").snapshot() as view:
