@@ -24,7 +24,8 @@ if [ ! -x build/mongodb/bin/mongod ] && ! command -v mongod >/dev/null 2>&1; the
         echo "the benchmark needs mongod on the PATH, or micromamba, which installs it" >&2
         exit 1
     fi
-    micromamba create --yes --quiet --prefix ./build/mongodb --channel conda-forge mongodb=8.3.7 >/dev/null
+    # Its builds of 8.0 and 8.3 are debug builds.
+    micromamba create --yes --quiet --prefix ./build/mongodb --channel conda-forge mongodb=7.0.34 >/dev/null
 fi
 [ "${1:-}" = --page ] || scripts/go_tools.sh ghz
 if [ -x .venv/bin/python ]; then

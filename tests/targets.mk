@@ -61,6 +61,7 @@ test-frameworks: build ## run upstream framework tests against flotta.contrib (m
 	$(PYTHON) scripts/test_frameworks.py --only "$(ONLY)" --python "$(INTO)" $(SEEDS:%=--seeds %) $(SIM_BASE:%=--base %)
 
 mixed-releases: build ## test a cluster that mixes this release with the previous one, built in OTHER=/path (15 minutes; needs root)
+	scripts/setup_network.sh --systemd
 	$(PYTHON) tests/releases/mixed_queue.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_workers.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_hold.py $(OTHER)
