@@ -47,7 +47,7 @@ def enter_sandbox(*programs: str) -> Path:
     if os.geteuid() != 0:
         raise SystemExit("error: network namespaces need root")
     if missing := [name for name in ("ip", "nft", *programs) if not shutil.which(name)]:
-        raise SystemExit(f"error: not installed: {', '.join(missing)}; run scripts/setup_network.sh --bench --systemd")
+        raise SystemExit(f"error: not installed: {', '.join(missing)}; run scripts/setup_network.sh --systemd")
     unshare = "setpriv --pdeathsig KILL unshare --net --mount --pid --kill-child --mount-proc"
     environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))  # so that the directory is removed
