@@ -111,8 +111,10 @@ def _is_complete(snapshots: Mapping[str, pb.Snapshot]) -> bool:
 
 async def open_tables(calls: AsyncCalls, request: pb.OpenTablesRequest, attempts: Attempts) -> Snapshots:
     """A snapshot of each table. Those that arrive just after a cancellation are closed."""
-    # Gateways park every opening until its round, so that says nothing about a fault.
-    send = partial(calls.cluster.exchange, _OPEN_TABLES, request, attempts, table=calls.table, keeps_place=True)
+    # Gateways park every opening until its round, so that says nothing about a fault. One that waits for a lost shard
+    # delays only those of the same tables, which need that shard too.
+    tables = ",".join(request.tables)
+    send = partial(calls.cluster.exchange, _OPEN_TABLES, request, attempts, table=tables, keeps_place=True)
     attempts.on_late_reply = lambda reply: _close_later(calls, _OPEN_TABLES.parse(reply).snapshots)
     response = await calls.retry_on_overload(send, attempts)
     attempts.on_late_reply = None  # the call's next requests have other replies

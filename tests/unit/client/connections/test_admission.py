@@ -115,6 +115,12 @@ async def test_parked_openings_of_snapshots_keep_their_places(client, gateway, s
     assert await gateway.answer() == ["OpenTables"] * WINDOW
 
 
+async def test_snapshots_of_other_tables_do_not_wait(client, gateway, start):
+    await start(client.snapshot("t", "lost").__aenter__() for _ in range(2 * WINDOW))
+    await start([client.table("t").snapshot().__aenter__()])
+    assert len(gateway.open) == WINDOW + 1
+
+
 async def test_snapshots_finish_before_new_ones_open(client, gateway, start):
     async def read():
         async with client.table("t").snapshot() as view:

@@ -6,8 +6,8 @@ calls and finish none. So only new calls wait, while their flow has a full windo
 Invariants:
 - A call that has begun never waits here. Neither does a call that is made within a transaction's function.
 - Only a call that awaits an answer holds a place. A long poll holds none, and neither does a request that its gateway
-  has parked. A call that was just admitted holds one until the next turn of the loop. So no place depends on user code
-  or a lost shard, and nested calls cannot deadlock.
+  has parked, unless it opens a snapshot. A call that was just admitted holds one until the next turn of the loop. So no
+  call waits for user code or for a lost shard that it does not need, and nested calls cannot deadlock.
 - No call is refused before its deadline. The order is that of `CallQueue`: the oldest first, but the newest first while
   the oldest is late.
 - A waiting call costs only a future. The line is bounded by its callers: each leaves at its deadline.
