@@ -25,7 +25,7 @@ def parse_strictly(text: str) -> Any:
 
 
 def parse_each_strictly(texts: Sequence[bytes]) -> list[Any]:
-    """`parse_strictly` for at least one text. Its error does not say which one is invalid.
+    """Parse at least one text, as `parse_strictly` does. The error does not say which one is invalid.
 
     They are parsed as one array, in which objects share the names of their fields. A marker that no text can contain
     stands between them, to prove that each is exactly one item.
