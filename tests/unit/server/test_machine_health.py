@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 from unittest.mock import Mock
 
+import click
 import pytest
 from flotta.command_line import endpoints, local_server
 from flotta.command_line.commands import status
@@ -264,8 +265,8 @@ def test_status_without_its_ca_file_still_explains_the_stopped_server(directory,
     monkeypatch.setattr(os, "environ", {"FLOTTA_DATA": str(directory.root)})
     monkeypatch.setattr(status, "find", lambda **_: endpoints.find(endpoints.Flags(), os.environ))
     monkeypatch.setattr(local_server, "_start_problems", lambda *_: ["the reason"])
-    with pytest.raises(SystemExit):
-        status.status(Mock())
+    with pytest.raises(SystemExit), click.Context(click.Command("status")):
+        status.status()
     errors = capsys.readouterr().err
     assert "tls_ca_file" in errors
     assert "cannot start: the reason" in errors

@@ -1,6 +1,7 @@
 """The state machine of a shard with one index, and every way to write to it."""
 
 import json
+from contextlib import closing
 from typing import NamedTuple
 
 from flotta_consensus.api import Members
@@ -43,6 +44,15 @@ def chunk_of(kind, scan, views, reader=None):
     first, *others = (view.state.shard_id for view in views)
     request = Operation(kind=kind, scan=scan, shard_id=first, more_shard_ids=others, more_epochs=[0] * len(others))
     return (reader or Chunk)(NodeScan.of(request.SerializeToString()), views, LINEARIZABLE)
+
+
+def install_snapshot(shard, source):
+    sink = shard.machine.restore()
+    with closing(source.machine.snapshot()) as snapshot:
+        for piece in snapshot.chunks(1 << 20):
+            sink.write(piece)
+    sink.commit(source.machine.applied_index(), source.machine.applied_term(), source.machine.members())
+    shard.log = list(source.log)
 
 
 class QueryResult(NamedTuple):

@@ -12,9 +12,9 @@ from flotta_cluster.requests.omitted import OMITTED
 from flotta._async.calls import AsyncCalls
 from flotta._async.observed_methods import observed, one_row
 from flotta._async.sessions import AsyncSession
-from flotta._async.table_bulk import AsyncBulkCalls
-from flotta._async.table_indexes import AsyncIndexCalls
-from flotta._async.table_ranges import AsyncRangeCalls
+from flotta._async.table_methods.bulk import AsyncBulkCalls
+from flotta._async.table_methods.indexes import AsyncIndexCalls
+from flotta._async.table_methods.ranges import AsyncRangeCalls
 from flotta._core.arguments import data, flag, one_key
 from flotta._core.error_fields import raise_failures
 from flotta._core.expiry import NEVER, touched_expiry, updated_expiry

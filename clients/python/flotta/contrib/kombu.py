@@ -42,11 +42,11 @@ from flotta._observers.observed_jobs import ticket_of
 from flotta._observers.registry import is_tracing
 from flotta._threads import new_waiter, wake
 from flotta.contrib._celery_groups import declared_group
-from flotta.contrib._kombu_declarations import Declaration, QueueArguments
-from flotta.contrib._kombu_exchanges import EventBatcher, ExchangeSubscription, StoredExchange, logger
-from flotta.contrib._kombu_inbox import BATCH_MAX, JobInbox, JobMessage
-from flotta.contrib._kombu_options import DEFAULTS, check_options, name_prefix
-from flotta.contrib._kombu_prefixes import warn_of_stranded_tasks
+from flotta.contrib._kombu.declarations import Declaration, QueueArguments
+from flotta.contrib._kombu.exchanges import EventBatcher, ExchangeSubscription, StoredExchange, logger
+from flotta.contrib._kombu.inbox import BATCH_MAX, JobInbox, JobMessage
+from flotta.contrib._kombu.options import DEFAULTS, check_options, name_prefix
+from flotta.contrib._kombu.prefixes import warn_of_stranded_tasks
 from flotta.contrib._tables import OUTAGE_ERRORS, fit_key, shared_table
 from flotta.urls import parse_url
 
@@ -387,7 +387,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self._loop_wakeup: LoopWakeup | None = None
         self._events: EventBatcher | None = None
         if "celery.worker.consumer" in sys.modules:
-            from flotta.contrib._kombu_worker import connect_worker  # kombu also works without Celery
+            from flotta.contrib._kombu.worker import connect_worker  # kombu also works without Celery
 
             connect_worker(self.driver_type)
 

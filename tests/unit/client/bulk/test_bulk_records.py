@@ -27,7 +27,7 @@ from flotta.bulk.records.options import ColumnType, RecordOptions
 from flotta.bulk.records.reading import Records, read_records
 from flotta.bulk.records.writing import write_records
 from flotta.bulk.unpacking import unpacked
-from flotta.command_line.record_flags import parse_types, parse_zone
+from flotta.command_line.commands.rows.record_flags import parse_types, parse_zone
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 

@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 
 import pytest
-from flotta.contrib import _kombu_inbox
-from flotta.contrib._kombu_inbox import JobInbox
+from flotta.contrib._kombu import inbox as inbox_module
+from flotta.contrib._kombu.inbox import JobInbox
 
 CAPACITY = 8
 PAUSE = "pause"
@@ -25,7 +25,7 @@ def takes_and_pauses(monkeypatch, counts):
     consumer = SimpleNamespace(take=take, stop=lambda: None, close=lambda **_: None, ack=None, release=None)
     inbox = JobInbox(SimpleNamespace(consume=lambda **_: consumer), 30_000, lambda: inbox.unread.clear(), None)
     monkeypatch.setattr(
-        _kombu_inbox, "time", SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: events.append(PAUSE))
+        inbox_module, "time", SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: events.append(PAUSE))
     )
     inbox._take(lambda: CAPACITY)
     inbox.close()

@@ -17,8 +17,7 @@ from flotta_storage.queues.take_plan import QueueAlarms, TakePlan
 
 from tests.harness.queues.queue_steps import MAIL, delete, enqueue, job, lease, marker, put
 from tests.harness.storage.log_entries import txn_payload
-from tests.unit.storage.indexed_shard import Shard
-from tests.unit.storage.reads.test_storage_block_counts import install_snapshot
+from tests.unit.storage.indexed_shard import Shard, install_snapshot
 
 BLOCK_JOBS = 4
 HOUR_MS = 3_600_000

@@ -23,7 +23,7 @@ from flotta_storage.scans import chunks
 from flotta_storage.split.split_commands import Split, SplitKind, prune_payload, split_payload
 
 from tests.harness.storage.python_reader import PythonChunk
-from tests.unit.storage.indexed_shard import PLAIN, Shard, chunk_of
+from tests.unit.storage.indexed_shard import PLAIN, Shard, chunk_of, install_snapshot
 from tests.unit.storage.split_children import VOTERS
 
 pytestmark = pytest.mark.slow
@@ -64,15 +64,6 @@ def finish(chunk, between_steps=lambda: None):
 
 def count_rows(scan, view):
     return finish(chunk_of(SCAN_EXTENDED, scan, [view], PythonChunk))
-
-
-def install_snapshot(shard, source):
-    sink = shard.machine.restore()
-    with closing(source.machine.snapshot()) as snapshot:
-        for piece in snapshot.chunks(1 << 20):
-            sink.write(piece)
-    sink.commit(source.machine.applied_index(), source.machine.applied_term(), source.machine.members())
-    shard.log = list(source.log)
 
 
 def change_rows(shard, random):

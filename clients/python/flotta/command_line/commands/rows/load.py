@@ -29,7 +29,7 @@ from flotta.bulk.records.spool import NoTemporarySpace
 from flotta.bulk.records.table_fit import TableComparison
 from flotta.bulk.rows import Row
 from flotta.bulk.unpacking import unpacked
-from flotta.command_line import record_flags
+from flotta.command_line.commands.rows import record_flags
 from flotta.command_line.commands.rows.key_commands import client_of
 from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.declarations import Argument, Option, OptionGroup

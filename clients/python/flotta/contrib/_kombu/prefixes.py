@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 
 import flotta
-from flotta.contrib._kombu_exchanges import logger
+from flotta.contrib._kombu.exchanges import logger
 
 COUNT_TIMEOUT_MS = 2_000
 

@@ -27,7 +27,7 @@ from flotta.contrib._celery_internals import (
     intercept_decode_errors,
 )
 from flotta.contrib._celery_spans import attach_ticket
-from flotta.contrib._kombu_inbox import JobInbox, JobMessage, logger
+from flotta.contrib._kombu.inbox import JobInbox, JobMessage, logger
 
 _inboxes: WeakSet[JobInbox] = WeakSet()  # those that have delivered a task
 _gates: WeakKeyDictionary[Any, DispatchGate] = WeakKeyDictionary()  # by channel

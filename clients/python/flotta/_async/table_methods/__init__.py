@@ -1,0 +1,1 @@
+"""The methods of a table, by subject. `tables.py` combines them."""

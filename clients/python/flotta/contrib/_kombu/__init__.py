@@ -1,0 +1,1 @@
+"""The parts of the Kombu transport, `flotta.contrib.kombu`."""
