@@ -18,6 +18,7 @@ from flotta._workers.supervisor.main_loop import SAME_SIGNAL_S
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_cluster.queues.queue_txns import marker_in
 
+from scripts.free_ports import free_port
 from tests.harness.cluster.dev_process import dev
 from tests.harness.queues.worker_site import has_exited, worker_site
 from tests.harness.waiting import wait_until
@@ -335,8 +336,7 @@ def probe(port, path, method="GET"):
 def test_deployment_of_the_manual_is_probed_and_releases_jobs_at_the_stop_timeout(site):
     (container,) = yaml.safe_load(manual_blocks()["yaml"])["spec"]["template"]["spec"]["containers"]
     paths = [container[kind]["httpGet"]["path"] for kind in ("livenessProbe", "readinessProbe")]
-    with socket.create_server(("127.0.0.1", 0)) as unused:
-        port = unused.getsockname()[1]
+    port = free_port()
     options = container["command"][3:]
     options[options.index("--health-address") + 1] = f"127.0.0.1:{port}"
     options[options.index("--stop-timeout") + 1] = "2s"
@@ -353,8 +353,7 @@ def test_deployment_of_the_manual_is_probed_and_releases_jobs_at_the_stop_timeou
 
 
 def test_worker_is_not_ready_until_it_has_reached_the_cluster(site, server):
-    with socket.create_server(("127.0.0.1", 0)) as unused:
-        port = unused.getsockname()[1]
+    port = free_port()
     (site.folder / "idle.py").write_text("import flotta\nflotta.Client(timeout_ms=1000).queue('idle').handler()(id)")
     server_pid = int(server.endpoints()["pid"])
     os.kill(server_pid, signal.SIGSTOP)
