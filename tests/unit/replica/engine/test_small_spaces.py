@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -37,7 +38,11 @@ class DieAt:
 
 
 def disk_bytes(folder: Path) -> int:
-    return sum(file.stat().st_size for file in folder.glob("*.sst"))
+    size = 0
+    for file in folder.glob("*.sst"):
+        with suppress(FileNotFoundError):  # RocksDB deletes compacted files in the background
+            size += file.stat().st_size
+    return size
 
 
 def test_only_keys_of_small_spaces_get_a_prefix(monkeypatch: pytest.MonkeyPatch) -> None:
