@@ -64,7 +64,7 @@ class OnFlotta(Requests):
     def time_list(self) -> None:
         self._create()
         with self.timed(len(self.tables), "tables"):
-            output = self.flotta("table", "list")
+            output = self.flotta("table", "list", "--json")  # a narrow terminal shortens the names
         expect([name for name in self.tables if name in output], self.tables)
 
     def _show(self, path: str, text: str = "tenant_0000") -> None:

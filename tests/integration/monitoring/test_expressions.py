@@ -87,8 +87,9 @@ async def test_metrics_and_labels_exist_in_a_running_cluster(tmp_path: Path) -> 
 
             await until(is_rated)
             await until(are_all_scraped)
-            shards = await prometheus.value("max(flotta_coordinator_shards)")
-            nodes = await prometheus.value('max(flotta_coordinator_nodes{status="ALIVE"})')
+            # A scrape that times out leaves a gap.
+            shards = await until(partial(prometheus.value, "max(flotta_coordinator_shards)"))
+            nodes = await until(partial(prometheus.value, 'max(flotta_coordinator_nodes{status="ALIVE"})'))
             assert [found["value"][1] for found in (*shards, *nodes)] == ["2", "1"]
             served = set(await prometheus.get("/api/v1/metadata"))
             dashboard = of_dashboard()
