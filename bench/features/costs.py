@@ -16,7 +16,7 @@ SETTLE_S_MAX = 3
 
 @dataclass(frozen=True)
 class Cost:
-    """What `count` units of work have taken."""
+    """The resources that `count` units of work have used."""
 
     count: int
     unit: str

@@ -24,7 +24,7 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True)
 class Server:
-    """What a program needs to use a server, and to read its CPU time."""
+    """The details with which a program uses a server, and reads its CPU time."""
 
     pids: list[int] = field(default_factory=list)
     address: str = ""  # or a URL, if that is what its clients take

@@ -20,7 +20,7 @@ class Comparison(NamedTuple):
     theirs: Sequence[Measure]
 
     def ratio(self) -> str:
-        """Of the median rates, with the range of the rounds."""
+        """The ratio of the median rates, with the range of the rounds."""
         return ratio_text(ratio_of_medians([our.rate for our in self.ours], [their.rate for their in self.theirs]))
 
 

@@ -16,7 +16,7 @@ USUAL_TASKS = 30
 class Tasks(Cases, ABC):
     @abstractmethod
     def urls(self) -> tuple[str, str]:
-        """Those of the broker and of the result backend."""
+        """The URLs of the broker and of the result backend."""
 
     @cached_property
     def _app(self) -> Any:

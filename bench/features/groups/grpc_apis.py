@@ -47,7 +47,7 @@ class Calls(Cases):
         return [self.stored_keys[start : start + PAGE + 1] for start in range(0, len(self.keys), 2)]
 
     def customers(self) -> tuple[list[str], list[int]]:
-        """Those that are queried, and the number of orders of each."""
+        """The queried customers, and the number of orders of each."""
         counts = Counter(order.customer for order in self.orders)
         names = [order.customer for order in self.orders[: len(self.keys)]]
         return names, [counts[name] for name in names]

@@ -68,7 +68,7 @@ def layout_in(response: CommitResponse) -> Layout | None:
 
 
 class Resume(NamedTuple):
-    """What a journal stores before a write, so that another process can retry the same commits under the same ids."""
+    """A journal's record of a write, with which another process can retry the same commits under the same ids."""
 
     prefix: str  # of the request ids. A shard refuses `flotta:<ms>:<token>` once it may have forgotten them
     layout: Layout

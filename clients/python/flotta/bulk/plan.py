@@ -40,7 +40,7 @@ class SentBatch:
 
     rows: int
     digest: str
-    """Of the file's rows up to the end of the batch."""
+    """The digest of the file's rows up to the end of the batch."""
     began_ms: int
     """By this machine's clock. The TTLs of its rows count from then."""
 
@@ -51,7 +51,7 @@ class Round:
 
     batch: SentBatch
     positions: Sequence[int]
-    """Of the rows, in the batch."""
+    """The positions of the rows in the batch."""
     versions: Sequence[int | None]
     """For each of them, the version that its key must have. 0: it must be absent. None: any."""
     replaces: bool

@@ -21,7 +21,7 @@ _TIME_STEPS: Final = Txn(
         Step(put_until=PutUntilStep(key=_KEY, expire_at_ms=1)),
     ]
 )
-"""It has no compares, so its steps never run."""
+"""The transaction has no compares, so its steps never run."""
 
 
 def can_set_times(calls: Calls, timeout_ms: int | None = None) -> bool:

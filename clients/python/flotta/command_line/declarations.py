@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Details(TypedDict, total=False):
-    """What a declaration adds to the name, type and default of a parameter."""
+    """The details that a declaration adds to the name, type and default of a parameter."""
 
     help: str
     metavar: str
