@@ -15,7 +15,7 @@ from flotta_proto.kvdb import coordinator_pb2 as cp
 from flotta_proto.kvdb import coordinator_pb2_grpc as cp_grpc
 
 from scripts.free_ports import free_port
-from tests.harness.gateway import fake_access
+from tests.harness.gateway.fake_access import FakeAccess
 from tests.harness.gateway.fake_node import FakeNode, FakeShards
 
 
@@ -24,6 +24,7 @@ class FakeCoordinator(cp_grpc.CoordinatorServicer):
 
     def __init__(self, state: cp.ClusterState) -> None:
         self.state = state
+        self.access = FakeAccess()  # type: ignore[abstract]  # the rest is not called
         self.redirect = ""  # answer FAILED_PRECONDITION with this leader
         self.hang = False
         self.watchable = True
@@ -41,7 +42,7 @@ class FakeCoordinator(cp_grpc.CoordinatorServicer):
     async def start(self, port: int = 0) -> FakeCoordinator:
         self._server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
         cp_grpc.add_CoordinatorServicer_to_server(self, self._server)
-        add_AccessServicer_to_server(fake_access.SERVICER, self._server)
+        add_AccessServicer_to_server(self.access, self._server)
         list_notes = grpc.unary_unary_rpc_method_handler(
             self._list_notes, cluster_pb2.ListNotesRequest.FromString, cluster_pb2.ListNotesResponse.SerializeToString
         )

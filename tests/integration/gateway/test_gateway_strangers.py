@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
+from functools import partial
 
 import flotta
 import grpc
@@ -52,21 +53,22 @@ async def refusal_of_get(address):
 async def test_gateway_serves_nobody_until_the_operator_has_decided(cluster):
     async with exposed_gateway(cluster) as gateway:
         address = f"127.0.0.1:{gateway.port}"
+        publish = partial(cluster.coordinator.access.publish, follower=gateway.core.credentials)
         async with flotta.AsyncClient(address) as client, flotta.AsyncClient(address, token="made-up") as stranger:
             for state in (pb.AccessState(), anonymous_with(right=pb.ADMIN, implicit=True)):
-                gateway.core.credentials.take(state)
+                await publish(state)
                 is_ready, reason = gateway._readiness()
                 assert not is_ready and "allow_anonymous" in reason and "revoke anonymous" in reason
                 refusal = await refusal_of_get(address)
                 assert refusal.code() is grpc.StatusCode.UNAVAILABLE
                 assert "allow_anonymous" in refusal.details()
 
-            gateway.core.credentials.take(anonymous_with(right=pb.NONE))
+            await publish(anonymous_with(right=pb.NONE))
             assert gateway._readiness()[0]
             with pytest.raises(flotta.PermissionDeniedError, match="token"):
                 await client.put("a", "b")
 
-            gateway.core.credentials.take(anonymous_with(right=pb.ADMIN))
+            await publish(anonymous_with(right=pb.ADMIN))
             await client.put("a", "b")
             with pytest.raises(flotta.PermissionDeniedError, match="token"):
                 await stranger.get("a")

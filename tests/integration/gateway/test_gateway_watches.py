@@ -245,29 +245,24 @@ async def test_shutdown_closes_a_watch_whose_client_never_reads(cluster, start_g
 
 async def test_watch_ends_soon_after_its_permission_is_revoked(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
-    credentials = gateway.core.credentials
 
-    def allow(*names: str) -> None:
-        credentials.take(
-            access.AccessState(
-                credentials=[
-                    access.Credential(
-                        name=name,
-                        tokens=[access.Token(digest=digest_of(name))],
-                        grants=[access.Grant(scope=access.ALL_TABLES, right=right)],
-                    )
-                    for name in ("ann", "anonymous", "bob")
-                    for right in (access.READ if name in names else access.NONE,)
-                ]
+    async def allow(*names: str) -> None:
+        credentials = [
+            access.Credential(
+                name=name,
+                tokens=[access.Token(digest=digest_of(name))],
+                grants=[access.Grant(scope=access.ALL_TABLES, right=access.READ if name in names else access.NONE)],
             )
-        )
+            for name in ("ann", "anonymous", "bob")
+        ]
+        await cluster.coordinator.access.publish(access.AccessState(credentials=credentials), gateway.core.credentials)
 
-    allow("ann", "bob")
+    await allow("ann", "bob")
     anns = await Watch(gateway, token="ann").begin()
     bobs = await Watch(gateway, token="bob").begin()
     await cluster.shards.put(b"a", b"1")
     assert await anns.rows(1) == await bobs.rows(1) == [(b"a", b"1")]
-    allow("ann")
+    await allow("ann")
     assert (await bobs.error()).name == "PERMISSION_DENIED"
     again = Watch(gateway, token="bob")
     assert (await again.error()).name == "PERMISSION_DENIED"
