@@ -22,7 +22,14 @@ KEY_VERBS = ("put", "get", "del")
 # An option has a letter after its dashes. A negative number, an item of a list and a certificate have none.
 _NO_OPTION = re.compile(r"--?[^a-zA-Z-].*|---.*", re.DOTALL)
 _SHOWN_CHARS = 40
-_ADDRESSES = ("--gateway", "--coordinators", "--admin")
+_COMMON_OPTIONS = {
+    "--gateway": " ADDRESS",
+    "--coordinators": " ADDRESS",
+    "--admin": " ADDRESS",
+    "--table": " NAME",
+    "--timeout": " DURATION",
+    "--json": "",
+}
 
 
 def build() -> GroupWithHelp:
@@ -76,13 +83,13 @@ def _check_completion_script() -> None:
 
 
 def _check_places(words: list[str]) -> None:
-    """Refuse an address before the verb, and a prefix without its option: the parser would only say that there is no
-    such option or argument."""
+    """Refuse a command's option before the verb, and a prefix without its option: the parser would only say that there
+    is no such option or argument."""
     first, second = [*words[:2], "", ""][:2]
     flag = first.partition("=")[0]
-    if flag in _ADDRESSES:
+    if flag in _COMMON_OPTIONS:
         problem = f"{flag} goes after the command"
-        hint = f"write flotta COMMAND {flag} ADDRESS"
+        hint = f"write flotta COMMAND {flag}{_COMMON_OPTIONS[flag]}"
     elif first == "scan" and second and not second.startswith("-"):
         problem = "scan takes its range as options"
         hint = "use --prefix TEXT to scan the keys with a prefix"

@@ -174,6 +174,8 @@ def test_command_resumes_and_lists_failures(client, run_command, tmp_path):
     assert interrupted.returncode == 5, interrupted.stderr
     client.put("c", "3")
     (flag,) = re.findall(r"--resume=\S+", interrupted.stderr)
+    for other in ("steps:pad --table other", "steps:pad --prefix b", "builtins:bytes"):
+        assert "not a token of a rewrite" in run_command(f"rewrite {other} --raw {flag}").stderr
     resumed = run_command(f"rewrite steps:pad --raw --json {flag}")
     assert json.loads(resumed.stdout) == {"scanned": 2, "changed": 1, "failed": 1}
     assert resumed.returncode == 6 and "row b'b': ValueError" in resumed.stderr

@@ -38,12 +38,13 @@ async def check_gets(
 async def _compare_clusters(calls: AsyncCalls, timeout_ms: Duration | None) -> None:
     for pair, other in outside_calls.uncompared_clients(calls.connections).items():
         attempts = calls.attempts(timeout_ms)
-        own_id = await _read_cluster_id(calls.connections, attempts.__copy__())
-        other_id = await _read_cluster_id(other, attempts)
+        own_id = await read_cluster_id(calls.connections, attempts.__copy__())
+        other_id = await read_cluster_id(other, attempts)
         calls.connections.is_same_cluster[pair] = bool(own_id) and own_id == other_id
 
 
-async def _read_cluster_id(connections: ClientConnections, attempts: Attempts) -> str:
+async def read_cluster_id(connections: ClientConnections, attempts: Attempts) -> str:
+    """Empty if the gateway refuses to say."""
     if isinstance(connections, AsyncConnections):
         return await _ask_gateway(connections, attempts)
     # The transaction has the other kind of client, whose connections this thread cannot wait for.

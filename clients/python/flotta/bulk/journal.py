@@ -34,6 +34,10 @@ class Journal:
     def advice(self) -> str:
         return f"remove {self.path} to load from the beginning"
 
+    def of_another_table(self) -> UnusableJournal:
+        problem = "this load was started into another table, or one that has been dropped"
+        return UnusableJournal(f"{problem}; {self.advice}, or pass --state FILE to keep the two loads apart")
+
     def read(self) -> LoadCheckpoint | None:
         """How far an earlier load has come. None: there is no journal of one."""
         if self.path is None:
@@ -50,7 +54,7 @@ class Journal:
             return None
         except (OSError, ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
             wrong = f"{self.path} is not a valid progress file: {error}"
-            raise UnusableJournal(f"{wrong}; remove it to load from the beginning") from error
+            raise UnusableJournal(f"{wrong}; name a new file with --state FILE") from error
 
     def write(self, reached: LoadCheckpoint) -> None:
         """The journal is on disk when this returns."""

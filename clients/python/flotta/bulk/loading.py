@@ -28,11 +28,12 @@ from flotta_proto.flotta.txn_pb2 import Compare, Txn
 from flotta import errors
 from flotta._core.batch_plan import BatchLimits, Keys, Layout, Outcome, Resume
 from flotta._sync.commits.batch_writer import BatchWriter
+from flotta._sync.outside_checks import read_cluster_id
 from flotta._sync.tables import Table, calls_of_table
 from flotta.bulk.batch_state import BatchState, LoadRules, Unclear, Unwritten
 from flotta.bulk.fields import BadInput
 from flotta.bulk.journal import Journal, UnusableJournal
-from flotta.bulk.plan import LoadCheckpoint, OnConflict, Round, RowDigest, SentBatch, batches, fingerprints
+from flotta.bulk.plan import LoadCheckpoint, OnConflict, Round, RowDigest, SentBatch, batches, fingerprints, sample_keys
 from flotta.bulk.probes import can_set_times, read_layout
 from flotta.bulk.rows import Row
 from flotta.models import Entry
@@ -43,6 +44,7 @@ PAUSE_S: Final = 0.1
 PAUSE_S_MAX: Final = 2.0
 READ_KEYS_MAX: Final = 1_000
 IDLE_ROUNDS_MAX: Final = 20  # in a row, that settle nothing
+SAME_INPUT: Final = "use the same file and options"
 _PASSING: Final = (errors.UnavailableError, errors.RateLimitedError, errors.OutcomeUnknownError)
 """Errors that may pass. Request ids make it safe to try again."""
 
@@ -95,10 +97,13 @@ class Loading:
         passed = RowDigest()
         if_absent = self._rules.on_conflict is OnConflict.SKIP
         reached = self._journal.read()
+        cluster_id = self._retried(self._cluster_id)
         if reached is None:
-            reached = LoadCheckpoint(gateways=self._gateways, if_absent=if_absent, rows=0, digest=passed.digest)
+            reached = LoadCheckpoint(
+                gateways=self._gateways, cluster_id=cluster_id, if_absent=if_absent, rows=0, digest=passed.digest
+            )
         else:
-            self._check_journal(reached, if_absent)
+            self._check_journal(reached, cluster_id, if_absent)
             self._skip_loaded(reached, given, passed)
         if reached.round is not None:
             reached = self._resume_batch(list(islice(given, reached.round.batch.rows)), reached, passed)
@@ -109,7 +114,7 @@ class Loading:
             reached = self._finish_batch(state, begun, reached, begun.began_ms)
         self._journal.remove()
 
-    def _check_journal(self, earlier: LoadCheckpoint, if_absent: bool) -> None:
+    def _check_journal(self, earlier: LoadCheckpoint, cluster_id: str, if_absent: bool) -> None:
         start_over = self._journal.advice
         if not set(earlier.gateways) & set(self._gateways):
             before = ",".join(earlier.gateways)
@@ -121,16 +126,23 @@ class Loading:
             raise UnusableJournal(f"this load was started {how} --if-absent; continue {how} it, or {start_over}")
         revisions = self._retried(self._revisions)
         if earlier.revisions and {*map(table_of, revisions)} != {*map(table_of, earlier.revisions)}:
-            problem = "this load was started into another table, or one that has been dropped"
-            raise UnusableJournal(f"{problem}; {start_over}")
-        if any(revisions.get(shard, revision) < revision for shard, revision in earlier.revisions.items()):
+            raise self._journal.of_another_table()
+        is_other = cluster_id and earlier.cluster_id and cluster_id != earlier.cluster_id
+        is_older = any(revisions.get(shard, revision) < revision for shard, revision in earlier.revisions.items())
+        if is_other or is_older:
             raise UnusableJournal(f"this is not the cluster where the load was started; {start_over}")
 
     def _skip_loaded(self, earlier: LoadCheckpoint, given: Iterator[Row], passed: RowDigest) -> None:
+        sample: list[bytes] = []
         for batch in batches(islice(given, earlier.rows)):
             passed.add(batch)
+            sample += sample_keys(batch, self._now_ms())
         if passed.digest != earlier.digest:
             problem = f"the first {earlier.rows} rows are not those that were loaded"
+            raise UnusableJournal(f"{problem}; {SAME_INPUT}, or {self._journal.advice}")
+        # An application may have deleted some of the rows. If all are gone, the table was emptied to start again.
+        if sample and all(entry is None for _, entry in self._entries(sample)):
+            problem = f"the table has lost the {earlier.rows} rows that were loaded"
             raise UnusableJournal(f"{problem}; {self._journal.advice}")
         self.rows = self.resumed_at = passed.rows
 
@@ -140,7 +152,7 @@ class Loading:
         passed.add(batch)
         if passed.digest != sent.batch.digest:
             problem = f"the first {earlier.rows + sent.batch.rows} rows are not those that were sent"
-            raise UnusableJournal(f"{problem}; {self._journal.advice}")
+            raise UnusableJournal(f"{problem}; {SAME_INPUT}, or {self._journal.advice}")
         state = BatchState(batch, self._rules, sent.batch.began_ms, earlier.settled, self.unwritten)
         keys = state.resume(sent)
         if sent.replaces and self._rules.on_conflict is not OnConflict.REPLACE:  # a retry could overwrite values
@@ -242,6 +254,9 @@ class Loading:
             part = keys[start : start + READ_KEYS_MAX]
             read = partial(self._calls.get_many, part, lambda: self._attempt_ms, head_only=head_only)
             yield from zip(part, self._retried(read), strict=True)
+
+    def _cluster_id(self) -> str:
+        return read_cluster_id(self._calls.connections, self._calls.attempts(self._attempt_ms))
 
     def _revisions(self) -> Mapping[str, int]:
         """The current revision of each shard. A page of a scan includes them, even if its range is empty."""

@@ -24,6 +24,7 @@ LOAD_BATCH_ROWS_MAX: Final = 10_000
 FIRST_BATCH_ROWS_MAX: Final = 1_000
 """If the cluster refuses all rows, it takes a commit for each row of this batch to find that out."""
 BYTES_MAX: Final = 4 << 20  # a batch ends with the row that reaches this
+SAMPLE_KEYS: Final = 32  # of a batch
 
 
 class OnConflict(enum.Enum):
@@ -76,6 +77,8 @@ class LoadCheckpoint:
     """How far a load has come, and which commits may have been under way."""
 
     gateways: Sequence[str]
+    cluster_id: str
+    """Empty if the gateway did not report it."""
     if_absent: bool
     rows: int
     """Rows from the beginning that are done."""
@@ -143,6 +146,12 @@ def batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
             return
         yield batch
         rows_max = LOAD_BATCH_ROWS_MAX
+
+
+def sample_keys(batch: Sequence[Row], now_ms: int) -> list[bytes]:
+    """Keys from all over a loaded batch that the table should still have."""
+    lasting = [row.key for row in batch if not 0 < row.expire_time_ms <= now_ms]
+    return lasting[:: max(1, len(lasting) // SAMPLE_KEYS)]
 
 
 def wanted(batch: Sequence[Row], now_ms: int, *, if_absent: bool = False) -> dict[bytes, int]:

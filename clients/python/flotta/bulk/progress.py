@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 from typing import TextIO
@@ -15,11 +16,12 @@ LOG_EVERY_S = 30.0
 class ProgressLine:
     """Shows the progress of a load or an export on stderr."""
 
-    def __init__(self, to: TextIO, clock_s: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, to: TextIO, clock_s: Callable[[], float] = time.monotonic, *, is_hidden: bool = False) -> None:
         self._to = to
         self._terminal = to.isatty()
         self._clock_s = clock_s
-        self._next_s = clock_s() + (0 if self._terminal else LOG_EVERY_S)
+        delay_s = 0 if self._terminal else LOG_EVERY_S
+        self._next_s = math.inf if is_hidden else clock_s() + delay_s
         self._width = 0  # of the line; it is erased with spaces, since a Windows console may not know escape codes
 
     def update(self, text: str) -> None:

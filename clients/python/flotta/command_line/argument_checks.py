@@ -1,12 +1,14 @@
-"""Refuses the arguments that would silently change what a command does: empty ones, and repeated options.
+"""Refuses the arguments that would silently change what a command does: empty or missing values, and repeated options.
 
-An empty argument usually comes from an unset shell variable. Treating it as omitted would select all rows, or another
-cluster. Of a repeated option, the parser would keep only the last value.
+Such a value usually comes from an unset shell variable. Treating an empty one as omitted would select all rows, or
+another cluster. For a missing one, the parser would take the next option, such as `--dry-run`. Of a repeated option, it
+would keep only the last value.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from itertools import pairwise, takewhile
 from typing import Final
 
 import click
@@ -16,12 +18,13 @@ DATA_PARAMETERS: Final = frozenset({"value", "values", "any_of"})
 
 
 def check_arguments(ctx: click.Context, words: list[str]) -> None:
-    """Raise a usage error for the first empty, repeated or contradicted argument of the context's command.
+    """Raise a usage error for the first empty, missing, repeated or contradicted argument of the context's command.
 
     It checks the words as they were typed, because conversion turns an empty path into the current directory.
     """
     if ctx.resilient_parsing:  # shell completion
         return
+    _check_missing_values(ctx, words)
     texts, _, parameters = ctx.command.make_parser(ctx).parse_args(list(words))
     for parameter, times in Counter(parameters).items():
         if times > 1 and getattr(parameter, "secondary_opts", None):
@@ -40,6 +43,16 @@ def positive_limit(ctx: click.Context, parameter: click.Parameter, limit: int | 
     if limit is not None and limit < 1:
         raise click.BadParameter(f"it must be at least 1; for no limit, {_way_to_unset(ctx, parameter)}")
     return limit
+
+
+def _check_missing_values(ctx: click.Context, words: list[str]) -> None:
+    options = [option for option in ctx.command.get_params(ctx) if isinstance(option, click.Option)]
+    by_flag = {flag: option for option in options for flag in (*option.opts, *option.secondary_opts)}
+    for flag, following in pairwise(takewhile(lambda word: word != "--", words)):
+        option = by_flag.get(flag)
+        if option is not None and not option.is_flag and following.partition("=")[0] in by_flag:
+            remedy = f"give it one, or write {flag}={following} if that is the value"
+            raise click.BadParameter(f"it has no value before {following}; {remedy}", ctx, option)
 
 
 def _keeps_only_last(parameter: click.Parameter) -> bool:

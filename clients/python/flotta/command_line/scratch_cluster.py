@@ -7,17 +7,15 @@ from __future__ import annotations
 
 import os
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 from flotta_cluster.permissions import ANONYMOUS
 from flotta_runtime.tls.tls_files import NO_TLS
@@ -25,6 +23,7 @@ from flotta_runtime.tls.tls_files import NO_TLS
 from flotta import Client
 from flotta.command_line.admin_api import AdminApi
 from flotta.command_line.endpoints import ADMIN_KEY_FILE
+from flotta.command_line.termination import ended_by_signals
 from flotta.errors import PermissionDeniedError, UnavailableError
 from flotta.local_cluster import look
 
@@ -126,7 +125,7 @@ def scratch_cluster(timeout_ms: int) -> Iterator[ScratchCluster]:
     """Not started yet. Its process and its folder are gone afterwards, also after SIGTERM, or when the terminal is
     closed, but not if another signal kills this process."""
     folder = Path(tempfile.mkdtemp(prefix="flotta-check-"))
-    with _ended_by_signals():
+    with ended_by_signals():
         try:
             cluster = ScratchCluster(folder, time.monotonic() + timeout_ms / 1000)
             try:
@@ -135,30 +134,3 @@ def scratch_cluster(timeout_ms: int) -> Iterator[ScratchCluster]:
                 cluster.end()
         finally:
             shutil.rmtree(folder, ignore_errors=True)
-
-
-@contextmanager
-def _ended_by_signals() -> Iterator[None]:
-    """SIGTERM and SIGHUP end this process as an exception does, which clears up. Signals that this process ignores, as
-    after `nohup`, stay ignored."""
-    if sys.platform == "win32" or threading.current_thread() is not threading.main_thread():
-        yield
-        return
-
-    before = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGHUP)}
-    handled = [number for number, handler in before.items() if handler is not signal.SIG_IGN]
-
-    def end(number: int, _: object) -> NoReturn:
-        for (
-            handled_signal
-        ) in handled:  # a shell repeats the SIGHUP of its terminal, which must not interrupt the cleanup
-            signal.signal(handled_signal, signal.SIG_IGN)
-        raise SystemExit(128 + number)
-
-    for number in handled:
-        signal.signal(number, end)
-    try:
-        yield
-    finally:
-        for number in handled:
-            signal.signal(number, before[number])

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sys
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from datetime import timedelta
@@ -258,7 +259,7 @@ class _Query:
     """
 
     def __init__(self, config: Config | None, filter: Filter, before: Config | None, limit: int | None) -> None:
-        self.wanted = limit
+        self.wanted = limit if limit is None else arguments.within("limit", limit, 0, sys.maxsize)
         self.has_more = limit != 0
         self._id = _id(config)
         self._before = _id(before)

@@ -64,6 +64,10 @@ class Checks(unittest.TestCase):
         self.assertEqual([saved.config for saved in saver.list(first, before=second)], [first])
         self.assertEqual([*saver.list(second, before=first), *saver.list(first, before=first)], [])
 
+    def test_negative_limit_is_refused(self) -> None:
+        with self.assertRaisesRegex(flotta.InvalidArgumentError, "^limit is -1"):
+            list(saver.list(None, limit=-1))
+
     def test_history_is_complete_across_pages(self) -> None:
         stored = []
         for step in range(14):

@@ -367,7 +367,7 @@ def test_journal_of_another_release_is_refused(desk: Desk) -> None:
 def test_load_cannot_resume_with_another_file_or_cluster(desk: Desk) -> None:
     with pytest.raises(KeyboardInterrupt):
         desk.load(table(10), answered=1)
-    with pytest.raises(UnusableJournal, match=r"the first 4 rows are not those that were loaded; remove .*loading"):
+    with pytest.raises(UnusableJournal, match=r"the first 4 rows are not those that were loaded; .*remove .*loading"):
         desk.load(table(10).replace("v2", "w2"))
     with pytest.raises(UnusableJournal, match="the first 4 rows are not those"):
         desk.load(table(3))
@@ -381,8 +381,31 @@ def test_load_cannot_resume_with_another_file_or_cluster(desk: Desk) -> None:
     with pytest.raises(UnusableJournal, match="not the cluster where the load was started"):
         desk.load(table(10))
     desk.journal.write_text("{")
-    with pytest.raises(UnusableJournal, match="remove it to load from the beginning"):
+    with pytest.raises(UnusableJournal, match="name a new file with --state FILE"):
         desk.load(table(10))
+
+
+def test_load_cannot_resume_in_a_new_cluster_at_the_same_address(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(loading, "read_cluster_id", lambda *_: "first")
+    with pytest.raises(KeyboardInterrupt):
+        desk.load(table(10), answered=1)
+    monkeypatch.setattr(loading, "read_cluster_id", lambda *_: "second")
+    with pytest.raises(UnusableJournal, match="not the cluster where the load was started"):
+        desk.load(table(10))
+    monkeypatch.setattr(loading, "read_cluster_id", lambda *_: "first")
+    assert desk.load(table(10)).resumed_at == 4
+
+
+def test_load_cannot_resume_once_all_its_rows_are_deleted(desk: Desk) -> None:
+    with pytest.raises(KeyboardInterrupt):
+        desk.load(table(10), answered=1)
+    last = desk.gateway.rows[b"k03"]
+    desk.gateway.rows.clear()
+    with pytest.raises(UnusableJournal, match="the table has lost the 4 rows that were loaded; remove"):
+        desk.load(table(10))
+    assert not desk.values()
+    desk.gateway.rows[b"k03"] = last
+    assert desk.load(table(10)).resumed_at == 4
 
 
 def test_load_waits_for_the_cluster_and_eventually_gives_up(desk: Desk) -> None:

@@ -55,6 +55,13 @@ def test_only_values_may_be_empty() -> None:
             assert error.param is parameter and error.message.startswith("it is empty"), (command.name, words)
 
 
+def test_option_does_not_take_the_next_option_as_its_value() -> None:
+    for command, parameter in parameters_with_values():
+        if parameter.param_type_name == "option":
+            error = refusal(command, [parameter.opts[0], "--help"])
+            assert error.param is parameter and "no value before --help" in error.message, command.name
+
+
 def test_option_with_one_value_cannot_be_repeated() -> None:
     for command, parameter in parameters_with_values():
         if parameter.param_type_name == "option" and not parameter.multiple:
@@ -69,6 +76,9 @@ def test_option_with_one_value_cannot_be_repeated() -> None:
         (("put", "k", "v", "--ttl", ""), "it is empty; give it a value, or omit it"),
         (("del", "k", "--table", "a", "--table", "b"), "only once"),
         (("get", "k", "-g", "127.0.0.1:1", "--gateway", "127.0.0.1:2"), "only once"),
+        (("rewrite", "builtins:dict", "--prefix", "--dry-run"), "write --prefix=--dry-run if that is the value"),
+        (("rewrite", "builtins:dict", "--resume", "true"), "not a token of a rewrite"),
+        (("--table", "a", "get", "k"), "write flotta COMMAND --table NAME"),
         (("scan", "--limit", "0"), "--limit"),
         (("rewrite", "builtins:dict", "--rate", "0"), "for no limit, omit it"),
         (("credential", "grant", "app", "read", "--table", "a", "--keys", "0"), "for no limit, omit it"),

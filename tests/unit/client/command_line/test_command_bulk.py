@@ -6,6 +6,7 @@ import errno
 import gzip
 import json
 import os
+import signal
 import stat
 import threading
 from collections.abc import Iterator
@@ -52,6 +53,16 @@ def test_exported_rows_can_be_loaded(shell: Shell, gateway: FakeGateway, name: s
     assert json.loads(shell.run("load", name, "--json").stdout) == {"rows": 5, "before": 0, "expired": 0}
     assert {key: row.value for key, row in gateway.rows.items()} == ROWS
     assert [path.name for path in shell.folder.iterdir()] == [name]
+
+
+def test_terminated_export_leaves_no_file(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    def terminate(*_: object) -> None:
+        assert signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL
+        signal.raise_signal(signal.SIGTERM)
+
+    monkeypatch.setattr(export, "write_rows", terminate)
+    shell.run("export", "rows.csv", code=128 + signal.SIGTERM)
+    assert not list(shell.folder.iterdir())
 
 
 def test_export_writes_never_if_the_default_ttl_is_unknown(shell: Shell) -> None:

@@ -33,11 +33,11 @@ def environment(address):
     return {**os.environ, "FLOTTA_GATEWAY": address, "FLOTTA_CONFIG": "", "XDG_CONFIG_HOME": "/nonexistent"}
 
 
-def flotta(address, *words, before=(), stdout=subprocess.PIPE, **how):
+def flotta(address, *words, before=(), stdout=subprocess.PIPE, stderr=subprocess.PIPE, **how):
     """As a process, for tests of its standard streams."""
     command = [*before, *FLOTTA, *words]
     return subprocess.run(
-        command, env=environment(address), stdout=stdout, stderr=subprocess.PIPE, timeout=60, check=False, **how
+        command, env=environment(address), stdout=stdout, stderr=stderr, timeout=60, check=False, **how
     )
 
 
@@ -88,6 +88,15 @@ def test_get_escapes_on_a_terminal(address):
     assert os.read(ours, 100) == b"a\\x1bb\r\n"
     os.close(ours)
     os.close(theirs)
+
+
+def test_export_to_a_terminal_has_no_progress_between_its_rows(address):
+    stored(address, "shown", b"1")
+    ours, theirs = pty.openpty()
+    assert flotta(address, "export", "--prefix", "shown", stdout=theirs, stderr=theirs).returncode == 0
+    os.close(theirs)
+    assert os.read(ours, 1_000).startswith(b'{"key": "shown"')
+    os.close(ours)
 
 
 def test_a_missing_key_is_named_as_it_was_typed(address):

@@ -159,8 +159,9 @@ def test_load_cannot_resume_in_another_table(shell: Shell, gateway: FakeGateway,
     (tmp_path / "rows.csv").write_text("key,value\na,1\nb,2\nc,3\n")
     gateway.commits.script = [None, gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="long")]
     assert "line 4: long" in shell.run("load rows.csv --table orders --replace", code=2).stderr
-    for line in ("load rows.csv", "load rows.csv --table events"):
+    for line in ("load rows.csv", "load rows.csv --table events", "load rows.csv --table ordres --key key"):
         assert "another table, or one that has been dropped" in shell.run(line, code=2).stderr
+    assert "ordres" not in shell.run("table list").stdout
     assert shell.run("load rows.csv --table orders").stdout == "3 rows, 2 of them loaded earlier\n"
 
 

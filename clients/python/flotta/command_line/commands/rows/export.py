@@ -29,6 +29,7 @@ from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.rows.scan import End, Prefix, Start
 from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import Exit, KeyRange, duration_ms, explained, fail, find, gateway_hint, key_range
+from flotta.command_line.termination import ended_by_signals
 from flotta.errors import FlottaError, UnavailableError
 from flotta.models import Consistency, Entry, Page
 
@@ -77,10 +78,12 @@ def export(
         fail(str(error), Exit.USAGE, "use a name that ends in .csv or .jsonl, and add .gz to compress it")
     form = export_format.form
     where = find(gateway=gateway)
-    progress = ProgressLine(sys.stderr)
+    prints_rows = is_stdout(target) and sys.stdout.isatty()
+    progress = ProgressLine(sys.stderr, is_hidden=prints_rows)
     warnings: list[str] = []
     read_pages = _live_pages if eventual else _snapshot_pages
     with (
+        ended_by_signals(),
         client_of(where, timeout) as client,
         explained(gateway_hint(where), _INCOMPLETE, f"{_INCOMPLETE}, or with --eventual, which needs no snapshot"),
         _explained_output(target, progress),

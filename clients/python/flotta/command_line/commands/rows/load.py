@@ -37,6 +37,7 @@ from flotta.command_line.support import Exit, duration_ms, explained, fail, find
 from flotta.errors import FlottaError
 
 PIPE = Path("-")
+NOTHING_WRITTEN = "nothing was written in this run"
 _Source = Annotated[
     Path, Argument(metavar="FILE", help="CSV or JSON, which may be gzipped or zipped; - is standard input.")
 ]
@@ -164,9 +165,10 @@ class _Load:
             has_tags = bool(options.tag)
             may_create = bool(options.key) and not request.check
             needs_table = may_create and _needs_table(client, request.table, tags=has_tags)
+            is_resumed = not request.check and _is_resumed(self._journal, needs_table=needs_table)
             records = self._read(file, stack)
             warnings = [*record_flags.time_format_warnings(options), *records.warnings]
-            if request.check or not (needs_table or _is_resumed(self._journal)):
+            if not needs_table and not is_resumed:
                 warnings += self._compare_with_table(client, records)
             _print_warnings(warnings)
             if_absent = request.on_conflict is OnConflict.SKIP
@@ -242,12 +244,15 @@ def _needs_table(client: Client, name: str, *, tags: bool) -> bool:
     return info is None
 
 
-def _is_resumed(journal: Journal) -> bool:
+def _is_resumed(journal: Journal, *, needs_table: bool) -> bool:
     """Then the table has the load's own rows, and the first run has compared it."""
     try:
-        return journal.read() is not None
+        is_resumed = journal.read() is not None
     except UnusableJournal as error:
-        fail(str(error), Exit.USAGE, "nothing was written in this run")
+        fail(str(error), Exit.USAGE, NOTHING_WRITTEN)
+    if is_resumed and needs_table:
+        fail(str(journal.of_another_table()), Exit.USAGE, NOTHING_WRITTEN)
+    return is_resumed
 
 
 def _print_warnings(warnings: Iterable[str]) -> None:
@@ -265,7 +270,8 @@ def _print_result(loading: Loading, report: dict[str, Any], if_absent: bool, jso
     before = f", {loading.resumed_at} of them loaded earlier" if loading.resumed_at else ""
     expired = f"; {loading.unwritten.expired} skipped as already expired" if loading.unwritten.expired else ""
     skipped = f"; {loading.unwritten.skipped} skipped because the key exists" if if_absent else ""
-    print(f"{count(loading.rows, 'row')}{before}{expired}{skipped}")
+    scope = " (in this run)" if before and (expired or skipped) else ""
+    print(f"{count(loading.rows, 'row')}{before}{expired}{skipped}{scope}")
 
 
 def _check(rows: Iterable[Row], warnings: Sequence[str], report: dict[str, Any], json_: bool) -> None:
@@ -334,13 +340,13 @@ def _with_advice(loading: Loading, journal: Journal, progress: ProgressLine) -> 
             progress.end()
     except UnusableJournal as error:
         done = f"{loading.rows} rows are loaded; once the file is writable, {resume}"
-        fail(str(error), Exit.USAGE, done if loading.rows > loading.resumed_at else "nothing was written in this run")
+        fail(str(error), Exit.USAGE, done if loading.rows > loading.resumed_at else NOTHING_WRITTEN)
     except RefusedRow as error:
         fail(str(error), Exit.USAGE, f"the rows before it are loaded; correct the file, and {resume}")
     except NoTemporarySpace as error:
         fail(str(error), Exit.FAILED, f"{loading.rows} rows are loaded; {resume}")
     except KeyboardInterrupt:
-        fail("interrupted", Exit.UNKNOWN, f"{loading.rows} rows are loaded; {resume}")
+        fail("interrupted", Exit.UNKNOWN, f"at least {loading.rows} rows are loaded; {resume}")
     except FlottaError:
         print(f"flotta: {loading.rows} rows are loaded; {resume}", file=sys.stderr)
         raise

@@ -6,6 +6,7 @@ import json
 import os
 import pkgutil
 import sys
+import zlib
 from collections.abc import Callable
 from typing import Annotated, Any
 
@@ -23,6 +24,7 @@ from flotta.command_line.support import Exit, explained, fail, find, gateway_hin
 from flotta.rewrite_progress import RewriteProgress
 
 BAR_WIDTH = 20
+CHECKSUM_BYTES = 4
 _INCOMPLETE = "the rewrite is incomplete; run it again"
 
 
@@ -51,14 +53,15 @@ def rewrite(
         flotta rewrite fixes:add_plan --table users --rate 5000
     """
     keys = key_range(prefix)
+    tokens = _ResumeTokens(name, table, prefix)
     if resume is not None:
-        keys["start"] = token_bytes(resume, "--resume")
+        keys["start"] = tokens.key_in(resume)
     where = find(gateway=gateway)
     function = _import_function(name)
     kind: Any = bytes if raw else dict
     with client_of(where, timeout) as client, explained(gateway_hint(where), _INCOMPLETE, in_parts=True):
         rows = client.table(table, kind)
-        display = _Display(rows.count(**keys, everything=resume is not None), dry_run)
+        display = _Display(rows.count(**keys, everything=resume is not None), dry_run, tokens)
         try:
             result = rows.rewrite(
                 function,
@@ -92,19 +95,41 @@ def _import_function(name: str) -> Callable[[Any], Any]:
     return function
 
 
+class _ResumeTokens:
+    """A token is a key with a checksum of the run. Any other start would skip rows that this run has not rewritten."""
+
+    def __init__(self, function: str, table: str, prefix: str | None) -> None:
+        self._run = json.dumps([function, table, prefix]).encode()
+
+    def of(self, key: bytes) -> str:
+        return token_text(self._checksum(key) + key)
+
+    def key_in(self, text: str) -> bytes:
+        token = token_bytes(text, "--resume")
+        key = token[CHECKSUM_BYTES:]
+        if token[:CHECKSUM_BYTES] != self._checksum(key):
+            problem = "--resume is not a token of a rewrite with this function, table and prefix"
+            fail(problem, Exit.USAGE, "use the token that the interrupted run printed, or omit --resume")
+        return key
+
+    def _checksum(self, key: bytes) -> bytes:
+        return zlib.crc32(self._run + key).to_bytes(CHECKSUM_BYTES)
+
+
 class _Display:
     """Prints the progress and the result of `flotta rewrite`."""
 
-    def __init__(self, total_rows: int, dry_run: bool) -> None:
+    def __init__(self, total_rows: int, dry_run: bool, tokens: _ResumeTokens) -> None:
         self._total_rows = total_rows  # an estimate, since the table keeps changing
         self._dry_run = dry_run
+        self._tokens = tokens
         self._line = ProgressLine(sys.stderr)
         self._resume_flag = ""
 
     def show_progress(self, progress: RewriteProgress) -> None:
         # A run that resumed after a failed row, or after a dry run, would report success without those rows.
         if progress.next_key and not progress.failed and not self._dry_run:
-            self._resume_flag = f"--resume={token_text(progress.next_key)}"
+            self._resume_flag = f"--resume={self._tokens.of(progress.next_key)}"
         share = progress.scanned / max(self._total_rows, progress.scanned, 1)
         bar = "#" * int(share * BAR_WIDTH)
         text = f"[{bar:{BAR_WIDTH}}] {share:.0%} {self._describe(progress)}"
