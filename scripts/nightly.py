@@ -107,7 +107,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         *(Part(f"sim-{name}", sim + flag, 20 + seeds, campaign) for name, flag in flags.items()),
         Part("sim-scenarios", scenarios, 20 + seeds, r"^\d+ passed"),
         *(Part(f"planted-{name}", plant + flag, 60 + 30 * bugs, r"^\d+ of .* found") for name, flag in flags.items()),
-        Part("marked", "make test-python MARKER=nightly", 30, r"\d+ passed"),
+        Part("marked", "scripts/setup_bench.sh --page && make test-python MARKER=nightly", 60, r"\d+ passed"),
         Part("fuzz", fuzz, 60 + 2 * fuzz_minutes, r"^\S+: \d+ runs"),
         Part("bank-cross-shard", bank, 15 + minutes, r"\d+ requests in serial order"),
         Part("growth", f"{keep_files}-growth make growth", 35, r"[\d,]+ rows, \d+ transfers, .* restores"),

@@ -12,6 +12,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from flotta_cluster.features import FLOOR_RELEASE
 from flotta_coordinator.core import state
 from flotta_coordinator.core.codec import is_later
 from flotta_coordinator.core.transitions import COMMANDS
@@ -32,6 +33,9 @@ pytestmark = pytest.mark.slow
 
 FILES = recorded_files(SUFFIX)
 FIELDS = FOLDER / "4eb2140" / "coordinator-fields.txt"
+LOGS_OF_CI = {
+    path.read_bytes() for name in ("4eb2140", f"v{FLOOR_RELEASE}") for path in (FOLDER / name).glob(f"*{SUFFIX}")
+}
 RESTARTS = 4
 
 
@@ -47,7 +51,15 @@ def replay(log: CoordinatorLog, *, restarts: bool = False) -> None:
             replica.restart()
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: f"{path.parent.name}-{path.name.removesuffix(SUFFIX)}")
+def case_of(path: Path) -> object:
+    """CI replays the logs of the first release and of the previous one, which has every released command."""
+    is_in_ci = path.read_bytes() in LOGS_OF_CI
+    return pytest.param(path, marks=() if is_in_ci else pytest.mark.nightly)
+
+
+@pytest.mark.parametrize(
+    "path", [*map(case_of, FILES)], ids=lambda path: f"{path.parent.name}-{path.name.removesuffix(SUFFIX)}"
+)
 def test_coordinator_log_replays_to_the_recorded_state(path: Path) -> None:
     """With restarts along it; what this release records is replayed without any."""
     replay(read_log(path), restarts=True)

@@ -83,7 +83,9 @@ def test_everyday_operations_run_on_flotta_etcd_and_mongodb(tmp_path: Path) -> N
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("group", GROUPS)
+@pytest.mark.parametrize(
+    "group", [pytest.param(name, marks=() if name == "rows" else pytest.mark.nightly) for name in GROUPS]
+)
 def test_each_feature_has_the_right_result_on_flotta_and_its_peers(tmp_path: Path, group: str) -> None:
     done = run("run", "--cases", group, "--results", str(tmp_path))
     assert done.returncode == 0, done.stdout + done.stderr

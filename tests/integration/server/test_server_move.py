@@ -7,6 +7,7 @@ import shutil
 import socket
 import time
 
+import pytest
 from flotta.command_line.support import Exit
 from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.stores.store import FolderStore
@@ -29,6 +30,7 @@ def files_of(machine):
     return {path: path.read_bytes() for path in machine.data.rglob("*") if path.is_file()}
 
 
+@pytest.mark.nightly
 def test_only_machine_moves_and_grows_but_one_of_two_does_not_move(machines):
     old, new, other = machines
     old.start("--init", *old.flags, "--shards", "1", "--zone", "east")

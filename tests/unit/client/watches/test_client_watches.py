@@ -57,9 +57,9 @@ async def test_next_keeps_its_timeout_at_an_unresponsive_gateway(
 ) -> None:
     watches.script = [1, "hang"]
     async with AsyncClient(gateways[0].address, timeout_ms=3_600_000) as client, client.watch() as changes:
-        watches.tell()
         async with asyncio.timeout(60):
             while len(watches.seen) < 2:
+                watches.tell()
                 assert await changes.next(timeout_ms=20) is None
             assert await changes.next(timeout_ms=20) is None
         assert len(watches.seen) == 2, "the same stream is still awaited"
