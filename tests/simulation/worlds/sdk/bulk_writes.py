@@ -39,6 +39,7 @@ from tests.harness.sim.result import RunResult
 from tests.simulation.calm_cluster import calm
 from tests.simulation.worlds.cluster.world import ClusterWorld
 from tests.simulation.worlds.locks.lossy_front import LOSSES, Faults, LossyFront
+from tests.simulation.worlds.sdk.front import STREAM_S_MAX
 from tests.simulation.worlds.sdk.process import ClientProcess, simulated_sdk
 from tests.simulation.worlds.sdk.tcp import PathProfile
 
@@ -53,7 +54,8 @@ TABLE = "bulk-rows"
 ROWS = 24
 LIMITS = BatchLimits(rows=5)
 FAULTS_S = 4
-PATIENT_MS = 60_000  # outlasts every fault, so each call has a known outcome
+PATIENT_MS = 2 * STREAM_S_MAX * 1_000
+"""Outlasts every fault, so each call has a known outcome. A lost call may fail only when the proxy cuts its stream."""
 HASTY_MS = 800
 
 
