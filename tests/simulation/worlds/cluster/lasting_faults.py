@@ -81,7 +81,8 @@ class ClusterLiveness(LivenessPhase):
 
     def _begin_fault(self) -> None:
         name, shard = self.fault.name, self._orders()
-        node_id = self._rng.choice(shard.replicas) if name == "no quorum" else shard.leader
+        # A new shard serves requests before the map names its leader.
+        node_id = self._rng.choice(shard.replicas) if name == "no quorum" or not shard.leader else shard.leader
         self._node = next(node for node in self._cluster.storages if node.name == node_id)
         if name == "lost gateway":
             self.gateways[0].destroy()
