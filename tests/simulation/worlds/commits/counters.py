@@ -61,7 +61,10 @@ class CounterWorld(CommitSite):
     async def _main(self) -> None:
         self.start_nodes(StoredChanges([]))
         shards = _ShardsWithDefaults(self, (1, 2))
-        self.publish(shards.next_map())
+        first_map = shards.next_map()
+        for node in self.nodes.values():  # a real node makes its replicas from a map, which has their default TTL
+            node.model.take(first_map)
+        self.publish(first_map)
         self.start_gateways()
         work = [self._count() for _ in range(CLIENTS)]
         work += [shards.reshape(shard, self.focus.reshape_every_s) for shard in shards.all]
