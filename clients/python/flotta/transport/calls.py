@@ -105,7 +105,8 @@ class CallQueue(Generic[Q]):
     Bounded by its callers: each waits for its call, and removes it at the deadline.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, late_share: float = LATE_SHARE) -> None:
+        self._late_share = late_share
         self.first: Q | None = None  # the next call to send; a lone call needs no flow
         self._flows: OrderedDict[Hashable, OrderedDict[Q, None]] = OrderedDict()  # all other calls; none is empty
 
@@ -131,7 +132,7 @@ class CallQueue(Generic[Q]):
             if flows:
                 name = next(iter(flows))
                 oldest = next(iter(flows[name]))
-                is_late = now_s - oldest.submitted_s > (oldest.deadline_s - oldest.submitted_s) * LATE_SHARE
+                is_late = now_s - oldest.submitted_s > (oldest.deadline_s - oldest.submitted_s) * self._late_share
                 self.first = flows[name].popitem(is_late)[0]
         elif name in flows:
             flows[name].pop(call, None)

@@ -25,12 +25,12 @@ from typing import Any, NamedTuple
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core.requests.attempts import Attempts
-from flotta._core.requests.flow_window import WIDEN_S, FlowKey, FlowWindow, Sent
+from flotta._core.requests.flow_window import LONG_CALLS_LATE_SHARE, WIDEN_S, FlowKey, FlowWindow, Sent
 from flotta._core.requests.retries import may_be_cut_off
 from flotta._core.requests.rpc_failures import ADVICE
 from flotta._core.transactions.running_functions import enclosing_attempts
 from flotta.errors import UnavailableError
-from flotta.transport.calls import CallQueue
+from flotta.transport.calls import LATE_SHARE, CallQueue
 
 _EXPIRIES_PER_S = 100  # waiting calls whose deadlines are this close share a timer
 # It speaks only of the request: a long operation, such as a rewrite, may have changed rows with earlier ones.
@@ -63,7 +63,7 @@ class _Flow:
         self.window = FlowWindow(key)
         self.open = 0  # requests
         self.starting = 0  # calls that were admitted since the last `_advance`
-        self.queue = CallQueue[_Waiter]()
+        self.queue = CallQueue[_Waiter](LONG_CALLS_LATE_SHARE if key.has_long_calls else LATE_SHARE)
         self.is_advancing = False  # `_advance` is scheduled
         self.widening: asyncio.TimerHandle | None = None
 

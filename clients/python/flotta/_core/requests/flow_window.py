@@ -17,7 +17,7 @@ from collections.abc import Hashable
 from functools import lru_cache
 from typing import NamedTuple
 
-LATER_DELAY_S = 0.5  # tolerated for a request of a call that has begun, beyond the fastest of its flow
+LATER_DELAY_S = 0.2  # tolerated for a request of a call that has begun, beyond the fastest of its flow
 FIRST_DELAY_S = 2.0  # for a first request: a client that is short of CPU finishes more of those with a large window
 WIDEN_S = 0.25  # between two calls of `FlowWindow.widen`
 USUAL_SIZE = 1_000  # what a connection takes
@@ -26,6 +26,9 @@ MAX_SIZE = 4 * USUAL_SIZE  # a request spends several turns of the event loop ou
 UPLOADS_SIZE = 16  # the smallest size for uploads, each of which holds several copies of its value
 UPLOADS_BYTES = 16 << 20  # what a connection sends at a time
 LONG_CALLS_SIZE = 128  # the first size for transactions and jobs, whose later requests multiply the load
+LONG_CALLS_LATE_SHARE = 1 / 2
+"""A waiting transaction or job is late after this share of its time, because it needs several round trips. If it began
+later, it would use the client and the cluster, and still time out."""
 GROWTH = 1 / 4  # for each quick answer; the delay that it causes shows only a round trip later
 STALLED_SHARE = 1 / 8  # of the window; a flow with fewer answers in `WIDEN_S` is stalled
 
@@ -41,6 +44,11 @@ class FlowKey(NamedTuple):
     table: str
     kind: str  # the path of the call's first request, or one of the names above
     upload_bytes: int = 0  # a power of two; uploads of similar sizes share a flow
+
+    @property
+    def has_long_calls(self) -> bool:
+        """Whether a call usually has several requests."""
+        return self.kind in (TRANSACTIONS, JOBS)
 
 
 flow_key = lru_cache(maxsize=256)(FlowKey)  # waiting calls share one, which spares the garbage collector
@@ -118,4 +126,4 @@ class FlowWindow:
 def _first_size(key: FlowKey) -> int:
     if key.upload_bytes:
         return max(UPLOADS_SIZE, UPLOADS_BYTES // key.upload_bytes)
-    return LONG_CALLS_SIZE if key.kind in (TRANSACTIONS, JOBS) else USUAL_SIZE
+    return LONG_CALLS_SIZE if key.has_long_calls else USUAL_SIZE
