@@ -1,6 +1,8 @@
 """New calls wait while their flow is full, and calls that have begun do not. The test answers each request itself."""
 
 import asyncio
+import time
+from types import SimpleNamespace
 
 import pytest
 from flotta import AsyncClient, Client, UnavailableError, outside_transaction
@@ -98,6 +100,27 @@ async def start(client):
     await settle()
     state = client._calls.cluster
     assert not (state.open_requests or state.admission.waiting or state.admission._flows or state.admission._expiries)
+
+
+@pytest.mark.parametrize(("kind", "expected"), [(TRANSACTIONS, [0, 2, 1]), ("Get", [0, 1, 2])])
+async def test_only_long_calls_are_late_after_half_of_their_time(gateway, monkeypatch, kind, expected):
+    flows = admission.Admission()
+    key = FlowKey("table", kind)
+    places = [flows.take_place(key, has_begun=True) for _ in range(WINDOW)]
+    order = []
+
+    async def call(number):
+        await flows.admit(key, Attempts(HOUR_MS))
+        order.append(number)
+
+    calls = asyncio.gather(*map(call, range(3)))
+    await settle()
+    later_s = time.monotonic() + 0.6 * HOUR_MS / 1000
+    monkeypatch.setattr(admission, "time", SimpleNamespace(monotonic=lambda: later_s))
+    for place in places:
+        flows.vacate(place)
+    await calls
+    assert order == expected
 
 
 async def test_parked_requests_hold_no_place(client, gateway, start):
