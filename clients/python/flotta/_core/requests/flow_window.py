@@ -17,7 +17,7 @@ from collections.abc import Hashable
 from functools import lru_cache
 from typing import NamedTuple
 
-LATER_DELAY_S = 0.2  # tolerated for a request of a call that has begun, beyond the fastest of its flow
+LATER_DELAY_S = 0.5  # tolerated for a request of a call that has begun, beyond the fastest of its flow
 FIRST_DELAY_S = 2.0  # for a first request: a client that is short of CPU finishes more of those with a large window
 WIDEN_S = 0.25  # between two calls of `FlowWindow.widen`
 USUAL_SIZE = 1_000  # what a connection takes
