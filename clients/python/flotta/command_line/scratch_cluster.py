@@ -18,12 +18,12 @@ from pathlib import Path
 from typing import Any
 
 from flotta_cluster.permissions import ANONYMOUS
+from flotta_runtime.process.termination import ended_by_signals
 from flotta_runtime.tls.tls_files import NO_TLS
 
 from flotta import Client
 from flotta.command_line.admin_api import AdminApi
 from flotta.command_line.endpoints import ADMIN_KEY_FILE
-from flotta.command_line.termination import ended_by_signals
 from flotta.errors import PermissionDeniedError, UnavailableError
 from flotta.local_cluster import look
 

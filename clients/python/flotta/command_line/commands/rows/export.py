@@ -14,6 +14,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_cluster.requests.request_limits import SNAPSHOT_IDLE_MS
 from flotta_cluster.text_format import count
+from flotta_runtime.process.termination import ended_by_signals
 
 from flotta._core.plain_text import printable
 from flotta._sync.client import Client
@@ -29,7 +30,6 @@ from flotta.command_line.commands.rows.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.rows.scan import End, Prefix, Start
 from flotta.command_line.declarations import Argument, Option
 from flotta.command_line.support import Exit, KeyRange, duration_ms, explained, fail, find, gateway_hint, key_range
-from flotta.command_line.termination import ended_by_signals
 from flotta.errors import FlottaError, UnavailableError
 from flotta.models import Consistency, Entry, Page
 
