@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from flotta.transport.status import Code
-from flotta_proto.flotta import kv_pb2, tables_pb2, txn_pb2, watch_pb2
+from flotta_proto.flotta import kv_pb2, mirror_pb2, tables_pb2, txn_pb2, watch_pb2
 from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_proto.primatomic import locks_pb2
 
@@ -77,6 +77,8 @@ class PortableGateway(socketserver.ThreadingTCPServer):
                 return txn_pb2.OpenTablesResponse(status=OK, snapshots=[{"parts": [{"view": 1, "shard_count": 1}]}])
             case "List":
                 return tables_pb2.ListTablesResponse(tables=[{"name": "default"}])
+            case "Describe":
+                return mirror_pb2.DescribeResponse(cluster_id="test")
             case "Watch":
                 shard = {"shard_count": 1, "revision": 1}
                 position = {"cluster_id": "test", "table_id": "default", "shards": [shard]}

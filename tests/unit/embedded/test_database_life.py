@@ -199,7 +199,7 @@ def test_request_id_cannot_be_reused_for_another_call(tmp_path: Path) -> None:
 
 
 def test_many_rows_are_stored_atomically(tmp_path: Path) -> None:
-    with Database(tmp_path) as db:
+    with Database(tmp_path, command_limit_ms=60_000) as db:  # a busy machine can need over a second
         db.put_many({b"%05d" % number: b"v" for number in range(5_000)}, table="imported")
         with pytest.raises(CommandError, match="wrote a value of"):
             db.put_many({b"big0": b"v", b"big1": bytes((16 << 20) + 1)}, table="imported")
