@@ -11,7 +11,7 @@ from tests.simulation.cluster.slow_splits import KEYS, ask, put
 
 
 def test_build_waits_for_a_full_follower_and_resumes_after_a_failover(monkeypatch):
-    monkeypatch.setattr(builder, "STEP_ROWS", 1)
+    monkeypatch.setattr(builder, "IDLE_STEP_ROWS", 1)
     monkeypatch.setattr(builder, "SHORT_STEP_ROWS", 1)
     monkeypatch.setattr(builder, "PAUSE_MS", 200)
     with small_cluster(nodes=3) as calm:
@@ -43,7 +43,7 @@ def test_build_waits_for_a_full_follower_and_resumes_after_a_failover(monkeypatc
 
 
 @pytest.mark.parametrize(
-    ("has_requests", "late_ms", "last_step_rows"), [(True, 60_000, 2), (False, 60_000, 5), (True, 500, 5)]
+    ("has_requests", "late_ms", "last_step_rows"), [(True, 60_000, 2), (False, 60_000, 6), (True, 500, 5)]
 )
 def test_build_takes_long_steps_only_if_idle_or_outrun(monkeypatch, has_requests, late_ms, last_step_rows):
     steps = []
@@ -52,6 +52,7 @@ def test_build_takes_long_steps_only_if_idle_or_outrun(monkeypatch, has_requests
         steps.append(rows_max)
         return build_payload(stamp_ms, index_id, rows_max)
 
+    monkeypatch.setattr(builder, "IDLE_STEP_ROWS", 6)
     monkeypatch.setattr(builder, "STEP_ROWS", 5)
     monkeypatch.setattr(builder, "SHORT_STEP_ROWS", 2)
     monkeypatch.setattr(builder, "PAUSE_MS", 200)

@@ -38,7 +38,8 @@ REVIEW_MS: Final = 3_000  # between looks at all shards, unless the map or a lea
 REVIEW_GAP_MS: Final = 20  # at least, because many shards change their leaders together
 PAUSE_MS: Final = 2
 SHORT_STEP_ROWS: Final = 192  # while the node serves requests, which wait for a step on every replica
-SHORT_STEPS_MS: Final = 1_000  # after a request; then steps double until they have `STEP_ROWS`
+SHORT_STEPS_MS: Final = 1_000  # after a request; then steps double until they have `IDLE_STEP_ROWS`
+IDLE_STEP_ROWS: Final = 4_096  # a row costs a third less CPU than with `STEP_ROWS`; a first request waits for one step
 REST_FACTOR: Final = 3  # about half of a short step is its commit, so builds take an eighth of a serving node's time
 REST_MS_MAX: Final = 500
 LATE_MS: Final = 120_000  # from then on a build rests less, because inserts may be outrunning it
@@ -168,7 +169,7 @@ class IndexBuilder:
             while self._now_ms() < until_ms and replica.machine.rows_written < until_written:  # noqa: ASYNC110
                 await asyncio.sleep(REST_POLL_MS / 1000)
         elif self._now_ms() >= self._short_steps_until_ms:
-            self._idle_step_rows = min(2 * self._idle_step_rows, STEP_ROWS)
+            self._idle_step_rows = min(2 * self._idle_step_rows, IDLE_STEP_ROWS)
         return True
 
     def _note_writes(self, replica: Replica) -> None:
@@ -213,6 +214,8 @@ class IndexBuilder:
                 job = f"the index build of {replica.shard_id}"
                 nodes = parts.model.nodes_of(replica.shard_id)
                 self._obstacles[replica] = parts.disk_account.obstacle(job, nodes)
+                if index.spec.has_list:  # its step ends at `STEP_ENTRIES`, so more rows would be read in vain
+                    step_rows = min(step_rows, STEP_ROWS)
                 return b"" if self._obstacles[replica] else build_payload(NO_STAMP, index.spec.id, step_rows)
         if options.restoring or options.HasField("mirror"):
             return None  # unchecked rows still arrive
