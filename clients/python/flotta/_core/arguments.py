@@ -218,9 +218,13 @@ def entries(given: Mapping[Any, Any], encode: Callable[[object, object], bytes] 
         raise InvalidArgumentError(f"entries is {_shown(given)}; it must be a dict of keys and values")
     encoded: dict[bytes, bytes] = {}
     for key, given_value in given.items():
-        encoded[one_key(key)] = (
-            value(given_value, f"the value of {key!r:.80}") if encode is None else encode(key, given_value)
-        )
+        if encode is not None:
+            stored = encode(key, given_value)
+        elif type(given_value) is bytes and len(given_value) <= VALUE_BYTES_MAX:  # naming each row takes longer
+            stored = given_value
+        else:
+            stored = value(given_value, f"the value of {key!r:.80}")
+        encoded[one_key(key)] = stored
     return encoded
 
 
