@@ -75,7 +75,7 @@ def test_each_step_of_a_range_deletion_has_the_timeout_and_reports_progress(site
     clock = time.monotonic
     monkeypatch.setattr("time.monotonic", lambda: clock() + 10 * len(reports))  # each report outlasts the timeout
     assert site.run(table.delete_range("k", on_progress=reports.append, timeout_ms=1_000)) == 10_001
-    assert len(reports) > 2 and reports == sorted(reports) and reports[-1] == 10_001
+    assert reports == [4_000, 8_000, 10_001]
     assert site.run(values_of(table)) == []
 
 

@@ -31,6 +31,8 @@ _CLEAR = service(pb, "Ranges", "range deletions")["Clear"]
 OnProgress = Callable[[int], object]
 
 TXN_ROWS_MAX = 10_000
+STEP_KEYS_MIN = 4_000
+"""Fewer make small commits on each shard, which cost more CPU for a key. More delay the calls of other clients."""
 
 
 async def delete_range(
@@ -82,23 +84,28 @@ async def _delete_counting(
     deleter = AsyncKeyDeleter(calls, timeout_ms)
     with in_steps():
         for part in parts:
-            async for keys in _pages_of_keys(calls, part, timeout_ms):
+            async for keys in _keys_of_steps(calls, part, timeout_ms):
                 await deleter.delete(keys)
                 on_progress(deleter.deleted)
     return deleter.deleted
 
 
-async def _pages_of_keys(calls: AsyncCalls, keys: KeyRange, timeout_ms: Duration | None) -> AsyncIterator[list[bytes]]:
-    """Unlike a scan, it makes no entries."""
+async def _keys_of_steps(calls: AsyncCalls, keys: KeyRange, timeout_ms: Duration | None) -> AsyncIterator[list[bytes]]:
+    """Unlike a scan, it makes no entries. A step has several pages, because a gateway may refuse a larger one."""
     pager = AsyncPager(calls, timeout_ms)
     request = scan_request(*keys)
     request.keys_only = True
+    step: list[bytes] = []
     while True:
         reply = await pager.ask(request)
         raise_unless_read(reply.status)
-        yield reply.keys
+        step += reply.keys
         if not reply.columns.next_page_token:
+            yield step
             return
+        if len(step) >= STEP_KEYS_MIN:
+            yield step
+            step = []
         request.page_token = reply.columns.next_page_token
 
 
