@@ -1,9 +1,9 @@
-"""The minutes of a soak: their statistics, and which of them are compared.
+"""The minutes of a soak, and its goals.
 
-The cluster is young around minute 2. It is compared with minute 30, or the last minute of a shorter run without a
-restart. By minute 9 the shards remember the ids of all writes, since they forget them only after ten minutes. Each time
-the median of three minutes counts. Rates and times are corrected for the speed of the cores, compared with the first
-minute. A node is restarted every ten minutes, first in minute 5, so that no restart disturbs the compared minutes.
+The speed of a machine can change by half during a run, so minutes are not compared with each other. Instead the aged
+cluster takes turns with a young one after the last minute. By minute 9 the shards remember the ids of all writes, since
+they forget them only after ten minutes. A node is restarted every ten minutes, first in minute 5, so that no restart
+disturbs what is compared.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from bench.harness.stats import Spread, percentile
 from bench.reporting.goals import Goal
 from bench.reporting.records import Table, once
 
-LATE, REMEMBERED = 30, 9
+REMEMBERED = 9
 RESTARTS_FROM, RESTARTS_EVERY = 5, 10
 QUIET_AFTER_RESTART = 2
 BUSY = 0.85  # of a core: a Python process can hardly use more
 
-RATE = "soak: keys/s late ÷ early"
-GETS = "soak: get p50 late ÷ early"
+RATE = "soak: keys/s aged ÷ young"
+GETS = "soak: get p50 aged ÷ young"
 IDS = "soak: keys/s with ids ÷ without"
-QUEUE = "soak: empty queue late ÷ early"
+QUEUE = "soak: empty queue aged ÷ young"
 SOAK_GOALS = [
-    Goal("keys/s, around minute 30 (or the last) ÷ around minute 2", RATE, 0.85, 1, True),
-    Goal("p50 of a get, around minute 30 (or the last) ÷ around minute 2", GETS, 1.3, 1, False),
+    Goal("keys/s, aged cluster ÷ young one", RATE, 0.85, 1, True),
+    Goal("p50 of a get, aged cluster ÷ young one", GETS, 1.3, 1, False),
     Goal("keys/s with request ids ÷ without, minutes 7 to 9", IDS, 0.6, 0.8, True),
-    Goal("time to find the queue empty, after all jobs ÷ after the first thousand", QUEUE, 1.5, 1, False),
+    Goal("time to find the queue empty, aged cluster ÷ young one", QUEUE, 1.5, 1, False),
 ]
 HEADER = [
     "minute",
@@ -45,9 +45,17 @@ HEADER = [
     "coordinator MB",
     "load generator's CPU %",
     "other processes' CPU %",
-    "core speed",
     "remarks",
 ]
+
+
+@dataclass(frozen=True)
+class Turn:
+    """A few seconds of the load on one cluster. Times are in milliseconds. The queue is read without other load."""
+
+    keys_per_s: float
+    get_p50: float
+    empty_queue_p50: float
 
 
 @dataclass(frozen=True)
@@ -68,7 +76,6 @@ class Minute:
     load_cpu: float
     others_cpu: float
     busiest: float  # greatest share of one core that a process of the load used
-    core_speed: float = 1.0  # compared with the first minute
     restarted: str = ""
     unknown: int = 0
 
@@ -96,7 +103,6 @@ class Minute:
             *(f"{megabytes:.0f}" for megabytes in memory),
             f"{self.load_cpu * 100:.0f}",
             f"{self.others_cpu * 100:.0f}",
-            f"{self.core_speed:.2f}",
             self.remarks,
         ]
 
@@ -111,27 +117,17 @@ def restart_in(number: int, minutes: int) -> bool:
     return number % RESTARTS_EVERY == RESTARTS_FROM and number + QUIET_AFTER_RESTART < minutes
 
 
-def facts(minutes: Sequence[Minute], queue_early_ms: float, queue_late_ms: float) -> dict[str, Spread]:
-    """The facts for the goals; none if the run was too short."""
+def facts(minutes: Sequence[Minute], aged: Sequence[Turn], young: Sequence[Turn]) -> dict[str, Spread]:
+    """The facts for the goals; none if the run was too short. Turns with the same position were neighbours in time."""
     if len(minutes) < REMEMBERED:
         return {}
-    last = min(LATE + 1, len(minutes))
-    early, late, remembered = minutes[:3], minutes[last - 3 : last], minutes[REMEMBERED - 3 : REMEMBERED]
+    pairs = list(zip(aged, young, strict=True))
     return {
-        RATE: once(ratio(median(map(_rate, late)), median(map(_rate, early)))),
-        GETS: once(slower(median(map(_get, late)), median(map(_get, early)))),
-        IDS: once(median(one.ids_ratio for one in remembered)),
-        QUEUE: once(slower(queue_late_ms, queue_early_ms)),
+        RATE: once(median(ratio(late.keys_per_s, early.keys_per_s) for late, early in pairs)),
+        GETS: once(median(slower(late.get_p50, early.get_p50) for late, early in pairs)),
+        IDS: once(median(one.ids_ratio for one in minutes[REMEMBERED - 3 : REMEMBERED])),
+        QUEUE: once(median(slower(late.empty_queue_p50, early.empty_queue_p50) for late, early in pairs)),
     }
-
-
-def _rate(minute: Minute) -> float:
-    """Keys/s, corrected for the speed of the cores."""
-    return ratio(minute.keys_per_s, minute.core_speed)
-
-
-def _get(minute: Minute) -> float:
-    return minute.get_p50 * minute.core_speed
 
 
 def missed(found: dict[str, Spread]) -> list[str]:

@@ -8,8 +8,8 @@ The load uses the Python SDK with its defaults, so every write has a request id:
 only a run of 20 minutes or more shows the cost of forgetting them.
 
 A minute has 50 s of this load, then 8 s of batches with and without request ids in turn, then a moment of rest in which
-memory, open files, threads and tasks are counted. At the end every key must have its last acknowledged value, and the
-goals must be reached.
+memory, open files, threads and tasks are counted. At the end the cluster takes turns with a second one, which has had
+no load since it was filled. Every key must have its last acknowledged value, and the goals must be reached.
 """
 
 from __future__ import annotations
@@ -21,15 +21,14 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
 from bench.commands import command_parser
-from bench.harness.cpu_speed import CoreSpeed
 from bench.harness.machine import alive, cpu_s, machine_busy_s
-from bench.harness.stats import percentile
+from bench.harness.stats import Spread, percentile
 from bench.harness.systems import Flotta, flotta
 from bench.reporting.goals import goal_table
 from bench.reporting.records import QUICK, RESULTS, Result, once, save
@@ -40,8 +39,8 @@ from bench.soak.minutes import (
     REMEMBERED,
     SOAK_GOALS,
     Minute,
+    Turn,
     facts,
-    format_ms,
     line,
     minute_table,
     missed,
@@ -74,7 +73,9 @@ class Plan:
     minute_s: float = 60.0
     rest_s: float = 0.5
     first_jobs: int = 1000
-    looks: int = 300
+    compared_turns: int = 16  # of each cluster
+    compared_s: float = 2.0
+    looks: int = 50
     coordinators: int = 3
 
     @property
@@ -100,6 +101,8 @@ SMOKE = Plan(
     minute_s=1.0,
     rest_s=0.1,
     first_jobs=40,
+    compared_turns=1,
+    compared_s=0.2,
     looks=10,
     coordinators=1,
 )
@@ -113,13 +116,11 @@ class Soak:
     plan: Plan
     writers: Sequence[LoadProcess]
     others: LoadProcess
-    speed: CoreSpeed
     total: Tally = field(default_factory=Tally)
     minutes: list[Minute] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.samples = Samples(self.target)
-        self._first_speed = 0.0
 
     def run(self) -> None:
         print(line(HEADER), flush=True)
@@ -136,10 +137,17 @@ class Soak:
             process.begin(method, *arguments)
         return self._results(processes)
 
-    def empty_queue_ms(self) -> float:
-        """The median time to find the queue empty, without other load."""
+    def take_turn(self) -> Turn:
+        self._begin_load(self.plan.compared_s)
+        seen = self._results([*self.writers, self.others])
         time.sleep(self.plan.rest_s)
-        return p50(self.ask([self.others], "look", self.plan.looks).times_ms["empty queue"])
+        looks = self.ask([self.others], "look", self.plan.looks)
+        return Turn(seen.keys_per_s, p50(seen.times_ms["get"]), p50(looks.times_ms["empty queue"]))
+
+    def _begin_load(self, seconds: float) -> None:
+        for writer in self.writers:
+            writer.begin("write", seconds, True)
+        self.others.begin("live", seconds)
 
     def _results(self, processes: Sequence[LoadProcess]) -> Tally:
         together = Tally()
@@ -150,11 +158,8 @@ class Soak:
 
     def _minute(self, number: int) -> Minute:
         processes, unknown = [*self.writers, self.others], self.total.unknown
-        self.speed.taken()
         cpu, busy, began = self._cpu_s(), machine_busy_s()[0], time.monotonic()
-        for writer in self.writers:
-            writer.begin("write", self.plan.load_s, True)
-        self.others.begin("live", self.plan.load_s)
+        self._begin_load(self.plan.load_s)
         restarted = RESTARTED if self.plan.restarts_in(number) else ""
         if restarted:
             restart(self.target, restarted)
@@ -162,8 +167,6 @@ class Soak:
         seen = self._results(processes)
         used = {process: seconds - cpu.get(process, 0.0) for process, seconds in self._cpu_s().items()}
         elapsed = time.monotonic() - began
-        speed = self.speed.taken()
-        self._first_speed = self._first_speed or speed
         foreign = machine_busy_s()[0] - busy - sum(used.values())
         load = [used[process] for process in used if process[0] == LOAD]
         rates = self._with_and_without_ids()
@@ -184,7 +187,6 @@ class Soak:
             load_cpu=sum(load) / elapsed / CORES,
             others_cpu=max(0.0, foreign) / elapsed / CORES,
             busiest=max(load) / elapsed,
-            core_speed=speed / self._first_speed,
             restarted=restarted,
             unknown=self.total.unknown - unknown,
         )
@@ -218,29 +220,46 @@ def restart(target: Flotta, name: str) -> None:
     target.script("start")
 
 
-def soak(plan: Plan, folder: Path) -> Result:
+@contextlib.contextmanager
+def filled_cluster(plan: Plan, folder: Path) -> Iterator[Soak]:
     numbers = list(range(plan.keys))
     random.Random(3).shuffle(numbers)
-    cluster = flotta(folder / "soak", coordinators=plan.coordinators)
-    with cluster as target, contextlib.ExitStack() as stack:
+    with flotta(folder, coordinators=plan.coordinators) as target, contextlib.ExitStack() as stack:
         writers = [
             stack.enter_context(LoadProcess(Writer, target.address, numbers[n::WRITERS], plan.ttl_s))
             for n in range(WRITERS)
         ]
         others = stack.enter_context(LoadProcess(Others, target.address, plan.keys))
-        run = Soak(target, plan, writers, others, stack.enter_context(CoreSpeed()))
+        run = Soak(target, plan, writers, others)
         run.ask(writers, "fill", plan.fill // WRITERS)
         run.ask([others], "work_off", plan.first_jobs)
-        queue_early_ms = run.empty_queue_ms()
+        yield run
+
+
+def take_turns(aged: Soak, young: Soak) -> tuple[list[Turn], list[Turn]]:
+    aged_turns: list[Turn] = []
+    young_turns: list[Turn] = []
+    order = [(aged, aged_turns), (young, young_turns)]
+    for _ in range(aged.plan.compared_turns):
+        for run, turns in order:
+            turns.append(run.take_turn())
+        order.reverse()  # so that neither is always the first
+    return aged_turns, young_turns
+
+
+def soak(plan: Plan, folder: Path) -> Result:
+    """The young cluster starts first, because the aged one would finish its compactions meanwhile."""
+    with filled_cluster(plan, folder / "young") as young, filled_cluster(plan, folder / "soak") as run:
         run.run()
-        run.ask(writers, "read_back")
-        queue_late_ms = run.empty_queue_ms()
-        answers = target.answers()
-    return _result(run, (queue_early_ms, queue_late_ms), answers)
+        turns = take_turns(run, young)
+        run.ask(run.writers, "read_back")
+        run.total.count(young.total)
+        answers = run.target.answers()
+    return _result(run, facts(run.minutes, *turns), answers)
 
 
-def _result(run: Soak, queue_ms: tuple[float, float], answers: dict[str, int]) -> Result:
-    total, plan, found = run.total, run.plan, facts(run.minutes, *queue_ms)
+def _result(run: Soak, found: dict[str, Spread], answers: dict[str, int]) -> Result:
+    total, plan = run.total, run.plan
     grown = growths(run.samples.rows, {minute.restarted for minute in run.minutes})
     errors = missed(found)
     if total.failed:
@@ -248,7 +267,7 @@ def _result(run: Soak, queue_ms: tuple[float, float], answers: dict[str, int]) -
     if total.wrong:
         errors.append(f"{total.wrong} answers were wrong")
     errors += total.messages
-    tables = [minute_table(run.minutes, _title(plan), _note(total, plan, queue_ms))]
+    tables = [minute_table(run.minutes, _title(plan), _note(total))]
     if plan.judged:
         errors += [each.description for each in grown if each.too_much]
         today = datetime.now(UTC).isoformat()
@@ -269,11 +288,10 @@ def _title(plan: Plan) -> str:
     return f"Soak: {plan.minutes} minutes of batches with request ids{expiring}"
 
 
-def _note(total: Tally, plan: Plan, queue_ms: tuple[float, float]) -> str:
+def _note(total: Tally) -> str:
     return (
         f"{total.calls} calls, {total.failed} failed, {total.unknown} writes of unknown outcome; {total.checked} keys "
-        f"read back, {total.wrong} wrong answers. Times in ms. Without other load, finding the queue empty took "
-        f"{format_ms(queue_ms[0], 2)} after {plan.first_jobs} jobs and {format_ms(queue_ms[1], 2)} at the end."
+        f"read back, {total.wrong} wrong answers. Times in ms."
     )
 
 

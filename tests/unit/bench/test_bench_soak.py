@@ -1,4 +1,4 @@
-"""A soak's rules: which values a read may find, which minutes are compared, and which goals are missed."""
+"""A soak's rules: which values a read may find, what is compared, and which goals are missed."""
 
 import math
 from dataclasses import replace
@@ -8,10 +8,11 @@ import pytest
 from bench.harness.stats import Spread
 from bench.reporting.records import once
 from bench.soak.ledger import Ledger
-from bench.soak.minutes import GETS, HEADER, IDS, QUEUE, RATE, SOAK_GOALS, Minute, facts, line, missed, restart_in
+from bench.soak.minutes import GETS, HEADER, IDS, QUEUE, RATE, SOAK_GOALS, Minute, Turn, facts, line, missed, restart_in
 
 KEY = b"item/1"
 MINUTE = Minute(1, 1000.0, 2.0, 9.0, 1.5, 4.0, 800.0, 1000.0, 300.0, 80.0, 90.0, 0.1, 0.0, 0.2)
+TURN = Turn(1000.0, 2.0, 1.0)
 
 
 @pytest.mark.parametrize(
@@ -55,29 +56,26 @@ def test_value_exists_exactly_until_its_ttl_expires(found: bytes | None, asked: 
 @pytest.mark.parametrize(("minutes", "restarts"), [(7, []), (10, [5]), (16, [5]), (18, [5, 15]), (40, [5, 15, 25, 35])])
 def test_no_restart_disturbs_a_compared_minute(minutes: int, restarts: list[int]) -> None:
     assert [number for number in range(1, minutes + 1) if restart_in(number, minutes)] == restarts
-    assert not {1, 2, 8, 9, 29, 30, minutes - 1, minutes} & set(restarts)
+    assert not {7, 8, 9, minutes - 1, minutes} & set(restarts)
 
 
-def test_late_minutes_are_compared_with_early_ones() -> None:
-    minutes = [replace(MINUTE, number=n, keys_per_s=1000.0 - n, get_p50=float(n)) for n in range(1, 41)]
-    facts_found = facts(minutes, 2.0, 3.0)
-    assert facts_found == {RATE: once(970 / 998), GETS: once(15), IDS: once(0.8), QUEUE: once(1.5)}
-    assert facts(minutes[:12], 2.0, 3.0)[GETS] == once(5.5)
-    minutes[29] = replace(MINUTE, number=30, keys_per_s=1.0)
-    assert facts(minutes, 2.0, 3.0)[RATE] == once(969 / 998), "one bad minute says nothing"
-    assert facts(minutes[:8], 2.0, 3.0) == {}
+def test_aged_cluster_is_compared_with_the_young_one() -> None:
+    aged = [Turn(900.0, 3.0, 2.0)] * 3
+    assert facts([MINUTE] * 9, aged, [TURN] * 3) == {RATE: once(0.9), GETS: once(1.5), IDS: once(0.8), QUEUE: once(2.0)}
+    aged[1] = Turn(1.0, 3.0, 2.0)
+    assert facts([MINUTE] * 9, aged, [TURN] * 3)[RATE] == once(0.9), "one bad turn says nothing"
+    assert facts([MINUTE] * 8, aged, [TURN] * 3) == {}
 
 
-def test_rates_are_corrected_for_slower_cores() -> None:
-    minutes = [replace(MINUTE, number=n) for n in range(1, 41)]
-    minutes[20:] = [replace(minute, keys_per_s=500.0, get_p50=4.0, core_speed=0.5) for minute in minutes[20:]]
-    facts_found = facts(minutes, 2.0, 2.0)
-    assert (facts_found[RATE], facts_found[GETS]) == (once(1.0), once(1.0))
+def test_machine_that_slows_down_misses_no_goal() -> None:
+    turns = [TURN, Turn(500.0, 4.0, 2.0), Turn(250.0, 8.0, 4.0)]
+    minutes = [replace(MINUTE, keys_per_s=1000.0 / number) for number in range(1, 41)]
+    assert missed(facts(minutes, turns, turns)) == []
 
 
 def test_a_cluster_without_answers_meets_no_goal() -> None:
     silent = replace(MINUTE, keys_per_s=0.0, get_p50=math.nan, with_ids=0.0, without_ids=0.0)
-    assert len(missed(facts([silent] * 10, math.nan, math.nan))) == 4
+    assert len(missed(facts([silent] * 10, [Turn(0.0, math.nan, math.nan)], [TURN]))) == 4
 
 
 def test_every_fact_has_a_goal_and_missed_ones_are_named() -> None:
