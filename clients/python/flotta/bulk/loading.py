@@ -181,7 +181,11 @@ class Loading:
             state.drop_expired(now_ms)
             idle_rounds = idle_rounds + 1 if len(state.pending) == pending else 0
         if state.refused:
-            self._journal.write(replace(self._with_settled(reached, state), round=None))
+            stopped = replace(self._with_settled(reached, state), round=None)
+            if stopped.rows or stopped.settled:
+                self._journal.write(stopped)
+            else:  # the next load would count as resumed, and could not change its options
+                self._journal.remove()
             raise RefusedRow(state.describe_refusal(self._unit))
         self.rows = reached.rows + batch.rows
         self._on_progress()

@@ -210,6 +210,14 @@ def test_equal_rows_cost_one_commit_for_each_batch(desk: Desk) -> None:
     assert (desk.commits.sizes, desk.gateway.version) == ([4, 2, 4, 2], 6)
 
 
+def test_load_whose_rows_were_all_refused_leaves_no_journal(desk: Desk) -> None:
+    desk.load("key,value\nk00,other\n")
+    with pytest.raises(BadInput, match="line 2: its key has a different value"):
+        desk.load(table(1), on_conflict=OnConflict.REFUSE)
+    assert not desk.journal.exists()
+    assert desk.load(table(1), on_conflict=OnConflict.SKIP).unwritten.skipped == 1
+
+
 def test_different_value_is_kept_until_the_load_is_resumed_with_replace(desk: Desk) -> None:
     desk.load("key,value\nk00,v0\nk05,other\n")
     with pytest.raises(BadInput, match="line 7: its key has a different value in the table; --replace"):
