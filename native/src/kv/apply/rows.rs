@@ -2,7 +2,7 @@
 
 use super::{Host, Result, RUN_BYTES_MAX};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 #[derive(Default)]
 struct Slot {
@@ -15,7 +15,7 @@ struct Slot {
 
 pub struct Rows<'h> {
     host: &'h dyn Host,
-    slots: BTreeMap<Vec<u8>, Slot>,
+    slots: HashMap<Vec<u8>, Slot>,
     /// Of all rows that were read or written.
     pub bytes: usize,
     /// The number of puts and deletes so far.
@@ -24,7 +24,7 @@ pub struct Rows<'h> {
 
 impl<'h> Rows<'h> {
     pub fn new(host: &'h dyn Host) -> Self {
-        Rows { host, slots: BTreeMap::new(), bytes: 0, writes: 0 }
+        Rows { host, slots: HashMap::new(), bytes: 0, writes: 0 }
     }
 
     /// Read rows before they are needed, `at_once` in each call. It stops early if they are long.
@@ -80,10 +80,12 @@ impl<'h> Rows<'h> {
         slot.is_written = true;
     }
 
-    /// With `omits_transient`, a row that the run has added and deleted again leaves no tombstone.
+    /// In key order. With `omits_transient`, a row that the run has added and deleted again leaves no tombstone.
     pub fn written(&self, omits_transient: bool) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
         let is_omitted = move |slot: &Slot| omits_transient && slot.is_new && slot.row.is_none();
         let written = self.slots.iter().filter(move |(_, slot)| slot.is_written && !is_omitted(slot));
-        written.map(|(key, slot)| (key.as_slice(), slot.row.as_deref()))
+        let mut rows: Vec<_> = written.map(|(key, slot)| (key.as_slice(), slot.row.as_deref())).collect();
+        rows.sort_unstable_by_key(|&(key, _)| key);
+        rows.into_iter()
     }
 }
