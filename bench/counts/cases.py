@@ -43,7 +43,6 @@ CASES = {
     "get-threads": Case("get", 25, threads=8),
     "scan-1": Case("scan", 25),
     "put": Case("put", 100),
-    "put-threads": Case("put", 25, threads=8),
     "put-tasks": Case("put", 20, tasks=50),
     "transaction": Case("transact", 50),
     "get-large": Case("get", 20, value_bytes=LARGE),

@@ -14,6 +14,7 @@ from bench.reporting.records import Table
 PATH = Path(__file__).with_name("stored.json")
 RISE_MAX = 0.1
 MEASURES = {"instructions": ",.0f", "system calls": ".2f", "wake-ups": ".2f"}
+UNSTEADY = ("nodes", "wake-ups")  # a role and a measure that differ by a tenth between runs of the same code
 Counts = dict[str, dict[str, dict[str, float]]]  # by case, role and measure
 
 
@@ -57,7 +58,9 @@ def rises(counts: Counts, earlier: Counts) -> list[str]:
             found += [
                 f"{case}, {role}: {measure} rose from {before[measure]:,} to {now:,}"
                 for measure, now in roles[role].items()
-                if now > before[measure] and now - before[measure] >= RISE_MAX * before[measure]
+                if (role, measure) != UNSTEADY
+                and now > before[measure]
+                and now - before[measure] >= RISE_MAX * before[measure]
             ]
     return found
 

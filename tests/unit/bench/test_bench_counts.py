@@ -46,6 +46,12 @@ def test_a_profile_counts_neither_calls_twice_nor_the_scheduler():
     assert "56.00  libpython.so evaluate" in costs.summary(2)
 
 
+def test_wake_ups_of_nodes_are_not_checked():
+    earlier = {"put": {"nodes": {"instructions": 1000, "wake-ups": 8}}}
+    now = {"put": {"nodes": {"instructions": 2000, "wake-ups": 16}}}
+    assert stored.rises(now, earlier) == ["put, nodes: instructions rose from 1,000 to 2,000"]
+
+
 @pytest.mark.parametrize(
     ("setup", "earlier", "now", "status", "text"),
     [
