@@ -53,6 +53,18 @@ def cancellations() -> int:
     return 0
 
 
+def _new_thread(work: Callable[[], object]) -> threading.Thread:
+    def run() -> None:
+        try:
+            work()
+        finally:
+            # A forked child inherits greenlets, but `threading` has forgotten them there, and raises KeyError when one
+            # ends. Asking for the current thread registers it again.
+            threading.current_thread()
+
+    return threading.Thread(target=run, name="flotta", daemon=True)
+
+
 def call_back(function: Callable[[], object], name: str) -> None:
     """Call a function of the program in a thread of its own, because it may take long, or wait for a thread that is in
     a call. Without a thread, it runs here, but outside the deadline of the running call."""
@@ -64,7 +76,7 @@ def call_back(function: Callable[[], object], name: str) -> None:
             _LOG.exception("%s failed", name)
 
     try:
-        threading.Thread(target=run, name="flotta", daemon=True).start()
+        _new_thread(run).start()
     except RuntimeError:  # no further thread can be had
         run()
 
@@ -124,7 +136,7 @@ class Background:
 
     def __init__(self, work: Callable[[], object], interrupt: Callable[[], object] = lambda: None) -> None:
         self._interrupt = interrupt
-        self._thread = threading.Thread(target=work, name="flotta", daemon=True)
+        self._thread = _new_thread(work)
         self._thread.start()
 
     def is_done(self) -> bool:

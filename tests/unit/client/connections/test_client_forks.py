@@ -143,6 +143,18 @@ def test_live_copy_restarts_in_child_and_continues_in_parent(gateway, first):
     assert len(gateway.watches.seen) == 4, "two in the parent, which never lost them, and one in each reading child"
 
 
+@pytest.mark.parametrize("first", GREEN.values(), ids=GREEN)
+def test_inherited_background_work_ends_without_a_traceback(first):
+    program = """
+        from flotta._sync.primitives import Background, call_back
+        parent = os.getpid()
+        Background(lambda: until(lambda: os.getpid() != parent))
+        call_back(lambda: until(lambda: os.getpid() != parent), "a callback")
+        in_child(lambda: time.sleep(0.1))
+    """
+    run(program, first=first)
+
+
 def test_disconnected_child_serves_last_state_only_if_consistent(gateway):
     program = """
         def token():
