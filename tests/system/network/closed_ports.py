@@ -110,6 +110,7 @@ def services(host: Host) -> Path:
     for command in commands:
         host.start(*command.split())
     host.wait_for("flotta nodes | grep ALIVE")
+    host.wait_for("ss -Hltn | grep :8089 && ss -Hltn | grep :7000")
     created = host.run("flotta init --shards 1 --replicas 1 --token-file operator-token")
     assert created.returncode == 0, created.stderr
     (url,) = re.findall(r"flottas://\S+", created.stdout)
